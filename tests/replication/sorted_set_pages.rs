@@ -66,6 +66,16 @@ fn sets_are_as_in_redis_with_pages_and_without() {
         for ((ours, theirs), line) in ours.iter().zip(&theirs).zip(lines.split(';')) {
             assert_eq!(ours, theirs, "round {round}: {line:.80}");
         }
+        for key in KEYS {
+            let ask = |line: String| node.client().ask(&line);
+            let sorted = |reply: &Value| {
+                let mut pairs: Vec<_> = reply.items().chunks(2).map(|pair| format!("{pair:?}")).collect();
+                pairs.sort();
+                pairs
+            };
+            let all = sorted(&ask(format!("ZRANGE {key} 0 -1 WITHSCORES")));
+            assert_eq!(sorted(&ask(format!("ZSCAN {key} 0 COUNT 2000")).items()[1]), all);
+        }
         let expected = state(&redis);
         for (name, server) in [("node", &node), ("replica", &replica), ("Redis replica", &redis_replica)] {
             eventually(&format!("the {name} is right in round {round}"), || state(server) == expected);
@@ -154,6 +164,34 @@ fn a_promoted_replica_writes_pages_only_if_its_primary_did() {
 }
 
 #[test]
+fn a_replica_goes_on_with_pages_if_its_primary_refuses_info() {
+    let [primary, replica] = [Options::shards(1), Options::shards(1)].map(Server::start);
+    assert_eq!(primary.client().ask("ACL SETUSER copier on >secret ~* &* +@all -info"), Value::ok());
+    assert_eq!(replica.client().ask("CONFIG SET masteruser copier masterauth secret"), Value::ok());
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
+    assert_eq!(info(&replica, "sorted_set_pages"), "1");
+}
+
+#[test]
+fn a_new_member_reads_no_page_and_a_new_score_only_one() {
+    let mut node = Server::start(Options::shards(1).with(&["--direct-reads", "yes"]));
+    // So long that the pages at both ends are in different blocks.
+    let add = (0..500).fold("ZADD z".to_owned(), |line, at| format!("{line} {at} {at:050}"));
+    assert_eq!(node.client().ask(&add), Value::Int(500));
+    node.end();
+    node.restart();
+    let mut client = node.client();
+    assert_eq!(client.ask("ZCARD z"), Value::Int(500));
+    for (line, reads) in [("ZADD z 160 new".to_owned(), 0), (format!("ZADD z CH 330 {:050}", 1), 1)] {
+        let before = client.info("cold_reads");
+        assert_eq!(client.ask(&line), Value::Int(1));
+        assert_eq!(client.info("cold_reads") - before, reads, "{line}");
+    }
+    assert_eq!(client.ask("ZRANK z new"), Value::Int(160));
+}
+
+#[test]
 fn a_restored_node_goes_on_with_pages() {
     let (node, dir) = (Server::start(Options::shards(1)), tempfile::tempdir().expect("it is writable"));
     assert!(writes_pages(&node));
@@ -189,7 +227,10 @@ fn a_former_primary_takes_back_its_changes_of_pages_also_in_its_log() {
     assert!(writes_pages(&former));
     assert_same(&next, &former);
     assert_eq!(next.client().ask("REPLICAOF NO ONE"), Value::ok());
+    // A member that is added alone is pending in the row.
+    assert_eq!(former.client().ask("ZADD z 7 gone 7 too"), Value::Int(2));
     assert_eq!(former.client().ask("ZADD z 7 lost"), Value::Int(1));
+    assert_eq!(next.client().ask("ZADD z 7 kept"), Value::Int(1));
     assert_eq!(next.client().ask("ZPOPMAX z 60").items().len(), 120);
     replicate(&former, &next);
     eventually("it has rewound", || info(&former, "rewound_keys") == "1");
@@ -198,6 +239,10 @@ fn a_former_primary_takes_back_its_changes_of_pages_also_in_its_log() {
     let log = succeeds(Command::new(haypile_binary()).arg("binlog").arg(former.data_dir()));
     let lines: Vec<serde_json::Value> = log.lines().flat_map(serde_json::from_str).collect();
     let operations = lines.iter().flat_map(|line| line["operations"].as_array()).flatten();
-    let of_lost = operations.filter(|of| of["element_hex"] == "02c01c0000000000006c6f7374");
-    assert_eq!(of_lost.map(|of| &of["op"]).collect::<Vec<_>>(), ["put_element", "delete_element"]);
+    let both = ["put_element", "delete_element"];
+    for (member, expected) in [(b"gone", &both[..]), (b"lost", &both), (b"kept", &both[..1])] {
+        let sub = format!("02c01c000000000000{:08x}", u32::from_be_bytes(*member));
+        let of_member = operations.clone().filter(|of| of["element_hex"] == sub);
+        assert_eq!(of_member.map(|of| &of["op"]).collect::<Vec<_>>(), expected, "{sub}");
+    }
 }

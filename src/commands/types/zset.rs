@@ -25,7 +25,7 @@ mod remove;
 #[cfg(test)]
 mod tests;
 
-pub use page_effects::{elements_of_page, log_only_subs, row_without_pages, without_pages};
+pub use page_effects::{elements_of_page, log_only_subs, pending_page, row_without_pages, without_pages};
 pub use place::{Bound, MemberRange, Places, ScoreRange, VisitMember, Window};
 
 /// Limits of Redis's listpack encoding.

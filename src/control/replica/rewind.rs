@@ -113,14 +113,11 @@ fn leftover(
     let (mut existed, mut gone, mut bad) = (false, Vec::new(), None);
     let mut visit = |is_element: bool, key: &[u8], value: &[u8]| {
         existed |= !is_element;
+        match members_of_pages(is_element.then_some(key), value) {
+            Some(members) => gone.extend(members),
+            None => bad = Some("a row or a page cannot be read".to_owned()),
+        }
         if is_element {
-            // Readers of the log see the members of a page, and not the page.
-            if let Some((version, [PAGE_TAG, ..])) = Entry::element_of(key) {
-                match zset::log_only_subs(value) {
-                    Ok(subs) => gone.extend(subs.iter().map(|sub| (version, Bytes::copy_from_slice(sub)))),
-                    Err(_) => bad = Some("a page cannot be read".to_owned()),
-                }
-            }
             match Entry::element_of(key) {
                 Some((version, sub)) if !stays.contains(&(version.0, sub)) => {
                     gone.push((version, Bytes::copy_from_slice(sub)));
@@ -137,4 +134,16 @@ fn leftover(
         None if gone.len() > REWIND_ENTRIES_MAX => Err("it has too many elements".into()),
         None => Ok((existed, gone)),
     }
+}
+
+/// Readers of the log see the members of pages, and not the pages. These are their subs, for an element with this key or
+/// for a row. None if it is damaged.
+fn members_of_pages(element: Option<&[u8]>, value: &[u8]) -> Option<Vec<(Version, Bytes)>> {
+    let page = match element.map(Entry::element_of) {
+        Some(Some((version, [PAGE_TAG, ..]))) => Some((version, Bytes::copy_from_slice(value))),
+        Some(_) => None,
+        None => zset::pending_page(&Row::decode(&Bytes::copy_from_slice(value)).ok()?).ok()?,
+    };
+    let Some((version, page)) = page else { return Some(Vec::new()) };
+    Some(zset::log_only_subs(&page).ok()?.iter().map(|sub| (version, Bytes::copy_from_slice(sub))).collect())
 }

@@ -4,7 +4,7 @@
 use super::files::Files;
 use super::key::{ElementRange, Family, Generation, time_key};
 use super::lookup::slot_entries;
-use super::row::{Body, Extra, Kind, LOG_ONLY_TAG, ListEnds, PAGE_TAG, Row, Version};
+use super::row::{Body, Extra, Kind, LOG_ONLY_TAG, ListEnds, PAGE_HAS_PENDING, PAGE_TAG, Row, Version};
 use super::scan::{Step, View};
 use super::tx::Subs;
 use super::{StoreError, varint};
@@ -85,9 +85,10 @@ impl Collection<'_> {
     fn check(&self, kind: Kind, count: u64, extra: &Extra) -> Result<(), Stop> {
         let stored = match extra {
             Extra::List(ends) => self.list_items(ends)?,
-            Extra::Header(_) if kind == Kind::SortedSet => {
+            Extra::Header(index) if kind == Kind::SortedSet => {
                 let pages = self.weights(&[PAGE_TAG], |mut page| varint::take(&mut page).ok())?;
-                pages.iter().map(|(_, members)| members).sum()
+                let pending = pending_members(index).expect("the index of pages can be read");
+                pending + pages.iter().map(|(_, members)| members).sum::<u64>()
             }
             _ => self.weights(&[1], |_| Some(1))?.len() as u64,
         };
@@ -157,4 +158,21 @@ impl Collection<'_> {
         })?;
         Ok(all)
     }
+}
+
+/// The number of members that only the index of a sorted set's pages has.
+fn pending_members(mut index: &[u8]) -> Option<u64> {
+    let mut count = 0;
+    while let Some((number, rest)) = index.split_first_chunk() {
+        index = rest;
+        let mut text = || {
+            let len = varint::take(&mut index).ok()?;
+            index.split_off(..len as usize)
+        };
+        let (_start, _fingerprints) = (text()?, text()?);
+        if u16::from_be_bytes(*number) & PAGE_HAS_PENDING != 0 {
+            count += varint::take(&mut text()?).ok()?;
+        }
+    }
+    Some(count)
 }

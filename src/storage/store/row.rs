@@ -212,6 +212,8 @@ const ENCODING_PAGES: u8 = 3;
 
 /// The first byte of the sub of a sorted set's page. No other type uses it.
 pub const PAGE_TAG: u8 = 125;
+/// Added to a page's number in the index if that has pending members for it.
+pub const PAGE_HAS_PENDING: u16 = 1 << 15;
 /// The same for the effects that say which members a change of pages has added and removed. They are for the readers of
 /// the log, and are never stored.
 pub const LOG_ONLY_TAG: u8 = 126;

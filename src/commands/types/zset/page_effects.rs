@@ -3,12 +3,13 @@
 //! A page does not say which of its members are new, or which it has lost. So the log has an effect for each of these too.
 //! From them, this file makes the effects that the same change has on a set without pages.
 
-use super::place::{Entries, Entry};
+use super::pages::pending_in;
+use super::place::{self, Entries, Entry};
 use crate::types::names;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_storage::store::effects::{Operation, Origin};
-use haypile_storage::store::row::{Body, Extra, LOG_ONLY_TAG, PAGE_TAG, Row};
+use haypile_storage::store::row::{Body, Extra, LOG_ONLY_TAG, PAGE_TAG, Row, Version};
 use haypile_storage::store::tx::{Change, Effect, Sub, sub_of};
 use std::collections::HashSet;
 
@@ -20,6 +21,12 @@ pub(super) fn log_only_sub(entry: &Entry<'_>) -> Sub {
 /// The subs to delete in the log for the members of a page that is replaced by another node's.
 pub fn log_only_subs(page: &[u8]) -> Result<Vec<Sub>, Stop> {
     Ok(Entries::all(page)?.iter().map(log_only_sub).collect())
+}
+
+/// The members that are in a row's index of pages, and in no page yet, as if they were one more page of this version.
+pub fn pending_page(row: &Row) -> Result<Option<(Version, Bytes)>, Stop> {
+    let entries = pending_in(row)?;
+    Ok(row.version().filter(|_| !entries.is_empty()).map(|version| (version, place::packed(&entries))))
 }
 
 /// The row as it is without pages.
@@ -64,7 +71,16 @@ pub fn without_pages(origin: Origin, operations: Vec<Operation>) -> Result<Vec<O
         let mut push =
             |change| all.push(Operation::Effect(Effect { table, slot, name: name.clone(), change, existed }));
         match change {
-            Change::Put(row) => push(Change::Put(row_without_pages(row))),
+            Change::Put(row) => {
+                if origin == Origin::COPY
+                    && let Some((version, page)) = pending_page(&row)?
+                {
+                    for (sub, stored) in elements_of_page(&page)? {
+                        push(Change::Element { version, sub, value: Some(stored) });
+                    }
+                }
+                push(Change::Put(row_without_pages(row)));
+            }
             Change::Element { version, sub, value } if sub.first() == Some(&LOG_ONLY_TAG) => {
                 for (sub, stored) in elements_of(&Entry::of_sub(&sub)?) {
                     if value.is_some() || !added.contains(&(table, name.clone(), version, sub.clone())) {

@@ -1,7 +1,7 @@
 //! Writes the pages of a sorted set and their index.
 
 use super::page_effects::log_only_sub;
-use super::pages::{Fingerprint, Page, Pages, fingerprint, sub};
+use super::pages::{Fingerprint, NONE_PENDING, Page, Pages, fingerprint, insert, members_in, sub};
 use super::place::{self, Entries, Entry};
 use crate::types::packed::{damaged, put_text};
 use bytes::Bytes;
@@ -9,10 +9,10 @@ use haypile_base::error::Stop;
 use haypile_base::knobs::Knob;
 use haypile_base::paging;
 use haypile_base::value::copied;
-use haypile_storage::store::row::{Body, Extra, Version};
+use haypile_storage::store::row::{Body, Extra, PAGE_HAS_PENDING, Version};
 use haypile_storage::store::tx::{KeyRef, Sub, Tx};
 
-/// Every change writes the index and a page or two. Within these bounds, that is about as much as the row of a small set.
+/// A change writes the index and up to two pages. Within these bounds, that is about as much as the row of a small set.
 const MEMBERS_MAX: usize = 1024;
 const MEMBER_MAX_BYTES: usize = 256;
 const INDEX_MAX_BYTES: usize = 4 << 10;
@@ -20,6 +20,8 @@ const PAGE_MEMBERS_MAX: usize = 48;
 const PAGE_MAX_BYTES: usize = 2 << 10;
 /// A set whose index outgrows its bound is stored anew. That must leave room, or the next change could do it again.
 const NEW_INDEX_MAX_BYTES: usize = INDEX_MAX_BYTES / 4 * 3;
+/// Of one page. More would save few writes of it, and make every write of the row larger.
+const PENDING_MAX_BYTES: usize = 96;
 /// A change costs as much as reading so many elements.
 const STEPS_PER_PAGE: u32 = 4;
 
@@ -30,7 +32,7 @@ pub(super) fn create(tx: &mut Tx<'_>, key: KeyRef<'_>, entries: &[Entry<'_>]) ->
     }
     let fingerprints: Vec<_> = entries.iter().map(|entry| fingerprint(entry.member)).collect();
     let mut writer = Writer::replacing(&[]);
-    writer.write(Page { number: 0, start: &[], fingerprints: &fingerprints }, entries);
+    writer.write(Page { number: 0, start: &[], fingerprints: &fingerprints, pending: NONE_PENDING }, entries);
     if writer.index.len() > NEW_INDEX_MAX_BYTES {
         return Ok(None);
     }
@@ -47,11 +49,13 @@ pub(super) fn change(
     gone: &[Entry<'_>],
     fresh: &[Entry<'_>],
 ) -> Result<Option<Body>, Stop> {
-    let before: usize = pages.index.iter().map(|page| page.fingerprints.len()).sum();
+    let before = members_in(&pages.index);
     if before == 0 || !fit((before + fresh.len()).saturating_sub(gone.len()), fresh) {
         return Ok(None);
     }
     tx.spend((gone.len() + fresh.len()) as u32)?;
+    // Pending members take none of the room that is left for the index to grow.
+    let may_defer = fresh.len() == 1 && pages.index_bytes + PENDING_MAX_BYTES <= NEW_INDEX_MAX_BYTES;
     let (mut writer, mut gone_left, mut fresh_left) = (Writer::replacing(&pages.index), gone, fresh);
     tx.for_each_together(pages.index.iter().enumerate(), |tx, (at, page)| {
         let end = pages.index.get(at + 1).map(|next| next.start);
@@ -61,9 +65,16 @@ pub(super) fn change(
             return Ok(());
         }
         tx.spend(STEPS_PER_PAGE)?;
+        if let ([], [entry], true) = (gone, fresh, may_defer)
+            && let Some(pending) = pending_with(page, *entry)?
+        {
+            let fingerprints = [page.fingerprints, &[fingerprint(entry.member)]].concat();
+            writer.list(Page { fingerprints: &fingerprints, pending: &pending, ..*page });
+            return Ok(());
+        }
         let body = pages.read(tx, page)?;
         let (entries, fingerprints) = merged(page, &body, gone, fresh)?;
-        writer.write(Page { fingerprints: &fingerprints, ..*page }, &entries);
+        writer.write(Page { fingerprints: &fingerprints, pending: NONE_PENDING, ..*page }, &entries);
         Ok(())
     })?;
     Ok((writer.index.len() <= INDEX_MAX_BYTES)
@@ -82,14 +93,26 @@ fn fit(count: usize, fresh: &[Entry<'_>]) -> bool {
         && fresh.iter().all(|entry| entry.member.len() <= MEMBER_MAX_BYTES)
 }
 
+/// The pending members of a page and one more. None if they are too many.
+fn pending_with(page: &Page<'_>, entry: Entry<'_>) -> Result<Option<Bytes>, Stop> {
+    let mut entries = Entries::all(page.pending)?;
+    entries.push(entry);
+    Ok(Some(place::packed(&entries)).filter(|pending| pending.len() <= PENDING_MAX_BYTES))
+}
+
 fn merged<'b>(
-    page: &Page<'_>,
+    page: &Page<'b>,
     body: &'b [u8],
     gone: &[Entry<'_>],
     fresh: &[Entry<'b>],
 ) -> Result<(Vec<Entry<'b>>, Vec<Fingerprint>), Stop> {
     let (mut entries, mut fingerprints) = (Entries::all(body)?, page.fingerprints.to_vec());
-    if entries.len() != fingerprints.len() {
+    let of_pending = page.fingerprints.get(entries.len()..).ok_or_else(damaged)?;
+    fingerprints.truncate(entries.len());
+    for (entry, of) in Entries::of(page.pending)?.zip(of_pending) {
+        fingerprints.insert(insert(&mut entries, entry?)?, *of);
+    }
+    if entries.len() != page.fingerprints.len() {
         return Err(damaged());
     }
     for entry in gone.iter().rev() {
@@ -98,9 +121,7 @@ fn merged<'b>(
         fingerprints.remove(at);
     }
     for entry in fresh {
-        let at = entries.binary_search(entry).err().ok_or_else(damaged)?;
-        entries.insert(at, *entry);
-        fingerprints.insert(at, fingerprint(entry.member));
+        fingerprints.insert(insert(&mut entries, *entry)?, fingerprint(entry.member));
     }
     Ok((entries, fingerprints))
 }
@@ -121,9 +142,14 @@ impl<'r> Writer<'r> {
 
     /// Appends a page to the index.
     fn list(&mut self, page: Page<'_>) {
-        self.index.extend_from_slice(&page.number.to_be_bytes());
+        let has_pending = page.pending != NONE_PENDING;
+        let number = if has_pending { page.number | PAGE_HAS_PENDING } else { page.number };
+        self.index.extend_from_slice(&number.to_be_bytes());
         put_text(&mut self.index, if self.count == 0 { &[] } else { page.start });
         put_text(&mut self.index, page.fingerprints.as_flattened());
+        if has_pending {
+            put_text(&mut self.index, page.pending);
+        }
         self.count += page.fingerprints.len();
     }
 
@@ -144,7 +170,7 @@ impl<'r> Writer<'r> {
         self.write(Page { fingerprints: low, ..page }, &entries[..half]);
         let start = separator(&entries[half - 1], &entries[half]);
         self.write(
-            Page { number: self.unused_number(), start: &start, fingerprints: high },
+            Page { number: self.unused_number(), start: &start, fingerprints: high, ..page },
             &entries[half..],
         );
     }

@@ -3,13 +3,16 @@
 //! The row has an index of the pages, with a fingerprint of each member. So a member is found in one page, whether by name,
 //! by score or by rank, and nothing needs a range read, which has to search all levels of RocksDB. Layout:
 //! store/FORMAT.md, "Sorted sets in pages".
+//!
+//! A few new members of each page are *pending*: they are in the index until the page is next written. So adding one
+//! seldom needs its page, and a new score mostly reads and writes one page instead of two.
 
 use super::place::{Entries, Entry, Places, VisitMember, Window};
 use crate::types::names;
 use crate::types::packed::{Packed, damaged};
 use bytes::Bytes;
 use haypile_base::error::Stop;
-use haypile_storage::store::row::{Body, Extra, PAGE_TAG, Row, Version};
+use haypile_storage::store::row::{Body, Extra, PAGE_HAS_PENDING, PAGE_TAG, Row, Version};
 use haypile_storage::store::tx::{KeyRef, Tx};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,8 +33,47 @@ pub(super) struct Page<'r> {
     pub number: u16,
     /// The page has the places from here up to the next page's start.
     pub start: &'r [u8],
-    /// In the order of its members, of which it has at least one.
+    /// Of the members in its element, which has at least one, and then of the pending ones.
     pub fingerprints: &'r [Fingerprint],
+    /// Packed like the element, but in the order in which they were added.
+    pub pending: &'r [u8],
+}
+
+pub(super) const NONE_PENDING: &[u8] = &[0];
+
+impl<'r> Page<'r> {
+    /// All its members in the order of the fingerprints. `body` is its element.
+    fn listed(&self, body: &'r [u8]) -> Result<impl Iterator<Item = Result<Entry<'r>, Stop>>, Stop> {
+        Ok(Entries::of(body)?.chain(Entries::of(self.pending)?))
+    }
+
+    fn sorted(&self, body: &'r [u8]) -> Result<Vec<Entry<'r>>, Stop> {
+        let mut entries = Entries::all(body)?;
+        for entry in Entries::of(self.pending)? {
+            insert(&mut entries, entry?)?;
+        }
+        Ok(entries)
+    }
+}
+
+/// Adds a member to sorted ones that lack it. Returns where.
+pub(super) fn insert<'b>(entries: &mut Vec<Entry<'b>>, entry: Entry<'b>) -> Result<usize, Stop> {
+    let at = entries.binary_search(&entry).err().ok_or_else(damaged)?;
+    entries.insert(at, entry);
+    Ok(at)
+}
+
+/// The pending members of all pages. None for any other row.
+pub(super) fn pending_in(row: &Row) -> Result<Vec<Entry<'_>>, Stop> {
+    let mut all = Vec::new();
+    if let Body::Elements { count, extra: Extra::Header(index), .. } = &row.body
+        && row.has_pages()
+    {
+        for page in decode_index(index, *count)? {
+            all.extend(Entries::all(page.pending)?);
+        }
+    }
+    Ok(all)
 }
 
 pub(super) fn sub(number: u16) -> [u8; 3] {
@@ -44,6 +86,7 @@ pub(super) struct Pages<'r> {
     pub key: KeyRef<'r>,
     pub version: Version,
     pub index: Vec<Page<'r>>,
+    pub index_bytes: usize,
 }
 
 impl<'r> Pages<'r> {
@@ -53,13 +96,19 @@ impl<'r> Pages<'r> {
         let Body::Elements { version, count, extra: Extra::Header(index) } = &row.body else {
             return Ok(None);
         };
-        Ok(Some(Pages { key, version: *version, index: decode_index(index, *count)? }))
+        Ok(Some(Pages {
+            key,
+            version: *version,
+            index: decode_index(index, *count)?,
+            index_bytes: index.len(),
+        }))
     }
 
-    /// The members of a page, packed like those of a small set.
+    /// The members of a page that are not pending, packed like those of a small set.
     pub fn read(&self, tx: &mut Tx<'_>, page: &Page<'_>) -> Result<Bytes, Stop> {
         let body = tx.element(self.key, self.version, &sub(page.number))?.ok_or_else(damaged)?;
-        if Packed(&body).number()? == page.fingerprints.len() as u64 { Ok(body) } else { Err(damaged()) }
+        let members = Packed(&body).number()?.saturating_add(Packed(page.pending).number()?);
+        if members == page.fingerprints.len() as u64 { Ok(body) } else { Err(damaged()) }
     }
 
     pub fn score(&self, tx: &mut Tx<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
@@ -69,7 +118,7 @@ impl<'r> Pages<'r> {
             page.fingerprints.iter().fold(false, |any, of| any | (u16::from_ne_bytes(*of) == wanted))
         };
         for page in self.index.iter().filter(may_have) {
-            for (entry, of) in Entries::of(&self.read(tx, page)?)?.zip(page.fingerprints) {
+            for (entry, of) in page.listed(&self.read(tx, page)?)?.zip(page.fingerprints) {
                 let entry = entry?;
                 if u16::from_ne_bytes(*of) == wanted && entry.member == member {
                     return Ok(Some(entry.number()));
@@ -86,7 +135,7 @@ impl<'r> Pages<'r> {
             return Ok(members_in(begun));
         };
         let body = self.read(tx, last)?;
-        Ok(members_in(earlier) + Entries::all(&body)?.partition_point(|entry| entry.is_before(place)))
+        Ok(members_in(earlier) + last.sorted(&body)?.partition_point(|entry| entry.is_before(place)))
     }
 
     fn begun_before(&self, place: &[u8]) -> &[Page<'r>] {
@@ -112,12 +161,12 @@ impl<'r> Pages<'r> {
         tx.spend(members as u32 / 2)?;
         let wanted =
             self.ranked().filter(|(rank, page)| *rank < high && rank + page.fingerprints.len() > low);
-        let mut read = tx.map_together(wanted, |tx, (rank, page)| Ok((rank, self.read(tx, page)?)))?;
+        let mut read = tx.map_together(wanted, |tx, (rank, page)| Ok((rank, page, self.read(tx, page)?)))?;
         if *reverse {
             read.reverse();
         }
-        for (rank, body) in &read {
-            let entries = Entries::all(body)?;
+        for (rank, page, body) in &read {
+            let entries = page.sorted(body)?;
             let mut inside = entries.iter().take(high - rank).skip(low.saturating_sub(*rank));
             while let Some(entry) = if *reverse { inside.next_back() } else { inside.next() } {
                 if entry.is_before(from) || !entry.is_before(to) || !visit(entry.member, entry.number())? {
@@ -154,7 +203,7 @@ impl<'r> Pages<'r> {
         Ok(next.map_or(0, |next| names::cursor_at(u64::from(next) << 48)))
     }
 
-    /// Visits the members that `is_wanted` accepts by their rank and fingerprint.
+    /// Visits the members that `is_wanted` accepts by their position in the index and their fingerprint.
     pub fn select(
         &self,
         tx: &mut Tx<'_>,
@@ -162,12 +211,16 @@ impl<'r> Pages<'r> {
         visit: &mut dyn FnMut(&[u8], f64),
     ) -> Result<(), Stop> {
         tx.for_each_together(self.ranked(), |tx, (first, page)| {
-            let wanted = || (first..).zip(page.fingerprints).map(|(rank, of)| is_wanted(rank, *of));
+            let wanted = || (first..).zip(page.fingerprints).map(|(at, of)| is_wanted(at, *of));
             if wanted().any(|is| is) {
                 tx.spend(page.fingerprints.len() as u32 / 4)?;
                 let body = self.read(tx, page)?;
-                let chosen = Entries::all(&body)?.into_iter().zip(wanted()).filter(|(_, is)| *is);
-                chosen.for_each(|(entry, _): (Entry<'_>, _)| visit(entry.member, entry.number()));
+                for (entry, is_chosen) in page.listed(&body)?.zip(wanted()) {
+                    let entry = entry?;
+                    if is_chosen {
+                        visit(entry.member, entry.number());
+                    }
+                }
             }
             Ok(())
         })
@@ -181,7 +234,7 @@ impl<'r> Pages<'r> {
     }
 }
 
-fn members_in(pages: &[Page<'_>]) -> usize {
+pub(super) fn members_in(pages: &[Page<'_>]) -> usize {
     pages.iter().map(|page| page.fingerprints.len()).sum()
 }
 
@@ -191,7 +244,9 @@ fn decode_index(bytes: &[u8], count: u64) -> Result<Vec<Page<'_>>, Stop> {
     let (mut packed, mut index) = (Packed(bytes), Vec::with_capacity(bytes.len() / ENTRY_BYTES));
     while !packed.is_empty() {
         let number = u16::from_be_bytes(packed.array()?);
-        index.push(Page { number, start: packed.text()?, fingerprints: packed.text()?.as_chunks().0 });
+        let (start, fingerprints) = (packed.text()?, packed.text()?.as_chunks().0);
+        let pending = if number & PAGE_HAS_PENDING == 0 { NONE_PENDING } else { packed.text()? };
+        index.push(Page { number: number & !PAGE_HAS_PENDING, start, fingerprints, pending });
     }
     if members_in(&index) as u64 == count { Ok(index) } else { Err(damaged()) }
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use haypile_base::slot::ShardId;
-use haypile_commands::types::zset::{elements_of_page, row_without_pages, without_pages};
+use haypile_commands::types::zset::{elements_of_page, pending_page, row_without_pages, without_pages};
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::replicated_body::NO_SLOT;
 use haypile_replication::protocol::position::SlotName;
@@ -103,32 +103,48 @@ pub fn copy_end(at: &SlotPosition) -> Value {
     json!({"copy": "end", "table": at.table.0, "slot": at.slot.0, "index": at.index, "term": at.term})
 }
 
-/// The lines for an entry of a copied slot: one, or for a page those of its members.
+/// The lines for an entry of a copied slot: one, or for a page those of its members. Pending ones follow their row.
 pub(super) fn copy_lines(
     slot: SlotName,
     entry: &Entry,
     value_bytes: usize,
 ) -> Result<Vec<Value>, &'static str> {
-    let EntryParts::Element { sub: page @ [PAGE_TAG, ..], .. } = entry.parts()? else {
-        return Ok(vec![copy_entry(slot, entry, value_bytes)?]);
+    let line = || copy_entry(slot, entry, value_bytes);
+    let (mut lines, name, page) = match entry.parts()? {
+        EntryParts::Element { name, version, sub: [PAGE_TAG, ..] } => {
+            (Vec::new(), name, Some((version, entry.value.clone())))
+        }
+        EntryParts::Element { name, .. } => (vec![line()?], name, None),
+        EntryParts::Row { name, row } => (vec![line()?], name, pending_page(&row).map_err(|_| BAD_PAGE)?),
     };
-    let head = &entry.key[..entry.key.len() - page.len()];
-    let elements = elements_of_page(&entry.value).map_err(|_| BAD_PAGE)?.into_iter();
-    let entries =
-        elements.map(|(sub, value)| Entry { element: true, key: [head, &sub].concat().into(), value });
-    entries.map(|entry| copy_entry(slot, &entry, value_bytes)).collect()
+    if let Some((version, page)) = page {
+        for (sub, value) in elements_of_page(&page).map_err(|_| BAD_PAGE)? {
+            lines.push(copy_line(
+                slot,
+                EntryParts::Element { name, version, sub: &sub },
+                &value,
+                value_bytes,
+            ));
+        }
+    }
+    Ok(lines)
 }
 
 /// A row or an element of a copied slot.
 ///
 /// # Errors
 /// What is wrong with the entry.
-pub fn copy_entry((table, slot): SlotName, entry: &Entry, value_bytes: usize) -> Result<Value, &'static str> {
+pub fn copy_entry(slot: SlotName, entry: &Entry, value_bytes: usize) -> Result<Value, &'static str> {
+    Ok(copy_line(slot, entry.parts()?, &entry.value, value_bytes))
+}
+
+fn copy_line((table, slot): SlotName, parts: EntryParts<'_>, value: &[u8], value_bytes: usize) -> Value {
+    let is_element = matches!(parts, EntryParts::Element { .. });
     let mut json = Map::new();
-    json.insert("copy".into(), json!(if entry.element { "element" } else { "row" }));
+    json.insert("copy".into(), json!(if is_element { "element" } else { "row" }));
     json.insert("table".into(), json!(table.0));
     json.insert("slot".into(), json!(slot.0));
-    match entry.parts()? {
+    match parts {
         EntryParts::Row { name, row } => {
             bytes_json(&mut json, "key", name, usize::MAX);
             row_json(&mut json, &row_without_pages(row), value_bytes);
@@ -137,10 +153,10 @@ pub fn copy_entry((table, slot): SlotName, entry: &Entry, value_bytes: usize) ->
             bytes_json(&mut json, "key", name, usize::MAX);
             json.insert("version".into(), json!(version.0));
             bytes_json(&mut json, "element", sub, usize::MAX);
-            bytes_json(&mut json, "value", &entry.value, value_bytes);
+            bytes_json(&mut json, "value", value, value_bytes);
         }
     }
-    Ok(Value::Object(json))
+    Value::Object(json)
 }
 
 /// The name of a number in `store::effects::Origin`. A number without a name was written by a later version.
