@@ -108,6 +108,14 @@ impl Files {
         }
     }
 
+    /// Like `compact`, and also removes the rows that a snapshot has kept in the last level during an earlier compaction.
+    pub fn compact_fully(&self, first: Generation, last: Generation) {
+        for family in self.open.db.existing(Family::OF_SLOTS) {
+            let last_level = BottommostLevelCompaction::ForceOptimized;
+            compact_with(&self.open, family, Some((&prefix(first), &last_key(last))), last_level);
+        }
+    }
+
     pub fn compact_time_index(&self) {
         compact_with(&self.open, Family::Time, None, BottommostLevelCompaction::ForceOptimized);
     }
@@ -121,4 +129,30 @@ fn bytes<'f>(files: impl Iterator<Item = &'f LiveFile>) -> u64 {
 fn entry_bytes<'f>(files: impl Iterator<Item = &'f LiveFile> + Clone) -> u64 {
     let entries: u64 = files.clone().map(|file| file.num_entries.saturating_sub(file.num_deletions)).sum();
     bytes(files).checked_div(entries).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::key::Family;
+    use crate::store::testing::{TestStore, compact_range};
+    use crate::store::{Generation, Row};
+
+    #[test]
+    fn deleted_rows_that_a_snapshot_has_kept_in_the_last_level_are_removed_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut test = TestStore::open(dir.path());
+        let (files, of) = (test.store.files(), Generation(1));
+        let value = || Row::string(Vec::from_iter((0..1000).map(|_| fastrand::u8(..))));
+        (0..1000u32).for_each(|key| test.put(of, &key.to_be_bytes(), value()));
+        test.flush(1);
+        let snapshot = test.store.pin(true);
+        (100..1000u32).for_each(|key| test.delete(of, &key.to_be_bytes()));
+        test.flush(2);
+        compact_range(&test.store, Family::Row, None);
+        // RocksDB would come back to them, but perhaps only after the files have been measured.
+        files.open.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
+        drop(snapshot);
+        files.compact_fully(of, of);
+        assert!(files.space().unwrap().live_bytes < 200_000);
+    }
 }

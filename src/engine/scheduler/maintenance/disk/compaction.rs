@@ -7,7 +7,7 @@ use crate::scheduler::disk_use::Bounded;
 use crate::scheduler::jobs::{Background, MaintenanceEvent};
 use crate::scheduler::maintenance::flush::Flusher;
 use crate::shard::state::Shard;
-use haypile_storage::store::Generation;
+use haypile_storage::store::{Files, Generation};
 
 const STEPS: usize = 16;
 /// Unless writes wait for it, the next one begins only after so many times the duration of the last.
@@ -26,6 +26,8 @@ struct Current {
     /// From `DataSizes::begin_compaction`.
     begun: u64,
     begun_ms: u64,
+    /// It replaces a guess, and keys are evicted for all that it leaves.
+    ends_guess: bool,
     /// The flush that puts all earlier deletions into the files, and `Files::sequence` after it.
     flush: u64,
     sequence: Option<u64>,
@@ -66,6 +68,7 @@ impl Compaction {
             of,
             begun,
             begun_ms: now_ms,
+            ends_guess: sizes.get(of).is_some_and(|size| size.guessed_bytes() > 0),
             flush,
             sequence: None,
             steps,
@@ -87,10 +90,11 @@ impl Compaction {
         let sequence = *current.sequence.get_or_insert_with(|| files.sequence());
         let (first, last) = *current.steps.last().expect("it ends with its last step");
         let is_last = current.steps.len() == 1;
+        let compact = if current.ends_guess { Files::compact_fully } else { Files::compact };
         context.jobs.maintenance(Background::Compaction, shard.id, move || {
             let is_done = !files.is_read_before(sequence);
             if is_done {
-                files.compact(first, last);
+                compact(&files, first, last);
             }
             if is_done && is_last {
                 files.compact_time_index();
