@@ -1,10 +1,12 @@
 //! Error types: the errors sent to clients, the reasons why a handler stops without a reply, and fatal
 //! faults.
 
-use crate::slot::TableId;
+use crate::clock::steady_ms;
+use crate::slot::{ShardId, TableId};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The text of an error reply, without the leading `-` and without CRLF: `ERR syntax error`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +56,16 @@ impl ClientError {
     /// The reply to a command whose data could not be read.
     pub fn reading_failed(why: &dyn Display) -> ClientError {
         ClientError::new(format!("ERR reading failed: {why}"))
+    }
+
+    /// The same, and logs it. Clients may ask for a damaged key all the time, so that happens at most once a second.
+    pub fn reading_failed_in(shard: ShardId, why: &dyn Display) -> ClientError {
+        static LOGGED_S: AtomicU64 = AtomicU64::new(u64::MAX);
+        let now_s = steady_ms() / 1000;
+        if LOGGED_S.swap(now_s, Ordering::Relaxed) != now_s {
+            tracing::error!(shard = shard.0, %why, "reading failed");
+        }
+        ClientError::reading_failed(why)
     }
 
     pub const fn fixed(text: &'static str) -> ClientError {

@@ -36,7 +36,7 @@ fn failing(server: &Server, keys: Range<u64>) -> Vec<u64> {
         .collect()
 }
 
-/// Afterwards all data is in files, and in no cache.
+/// Afterwards all data is in files.
 fn cool(server: &mut Server) {
     server.terminate();
     server.restart();
@@ -44,6 +44,13 @@ fn cool(server: &mut Server) {
 
 fn damage(server: &Server, value: &[u8]) {
     eventually("a file has the value", || flip_in(server, &value[100..116]) > 0);
+}
+
+/// A start reads some blocks, and RocksDB's cache would answer for them.
+fn restart_damaged(server: &mut Server, key: u64) {
+    server.terminate();
+    damage(server, &value(key));
+    server.restart();
 }
 
 fn wait_until_contained(server: &Server) {
@@ -59,7 +66,7 @@ fn tool(arguments: &[&str]) -> (bool, String) {
 }
 
 fn salvage(server: &Server) -> String {
-    let (has_worked, said) = tool(&["salvage", &server.address().to_string(), "--yes"]);
+    let (has_worked, said) = tool(&["salvage", "-p", &server.port().to_string(), "--yes"]);
     assert!(has_worked, "{said}");
     said
 }
@@ -83,8 +90,7 @@ fn fill_large(server: &Server, name: &str) {
 fn a_node_alone_takes_further_writes_and_after_a_salvage_each_key_is_right_or_listed() {
     let mut server = Server::start(Options::shards(1).memory_budget("128MiB"));
     set(&server, 0..30_000);
-    cool(&mut server);
-    damage(&server, &value(15_000));
+    restart_damaged(&mut server, 15_000);
     set(&server, 30_000..330_000);
     assert!(failing(&server, 0..30_000).contains(&15_000));
     wait_until_contained(&server);
@@ -94,7 +100,7 @@ fn a_node_alone_takes_further_writes_and_after_a_salvage_each_key_is_right_or_li
     assert!(lost.contains(&15_000) && lost.len() < 40, "{lost:?}");
     assert!(server.client().ask("KEYS *").error_text().contains("damaged"));
 
-    let (has_worked, asked) = tool(&["salvage", &server.address().to_string(), "--no-scrub"]);
+    let (has_worked, asked) = tool(&["salvage", "-p", &server.port().to_string(), "--no-scrub"]);
     assert!(!has_worked && asked.contains("nothing is changed"), "{asked}");
     assert_eq!(failing(&server, 0..30_000), lost);
     let said = salvage(&server);
@@ -115,9 +121,7 @@ fn no_older_value_comes_back_and_a_new_one_counts() {
     each(&mut server.client(), 0..KEYS, |key| args!["SET", format!("k{key}"), "old"]);
     cool(&mut server);
     set(&server, 0..KEYS);
-    server.terminate();
-    damage(&server, &value(7));
-    server.restart();
+    restart_damaged(&mut server, 7);
     assert!(failing(&server, 0..KEYS).contains(&7));
     wait_until_contained(&server);
     let mut lost = failing(&server, 0..KEYS);
@@ -176,7 +180,8 @@ fn flushall_ends_the_damage() {
 fn a_node_starts_with_bad_system_rows_indexes_and_footers() {
     let mut server = Server::start(Options::shards(1));
     set(&server, 0..KEYS);
-    for from_end in [None, Some(1), Some(500), Some(1500), Some(5000)] {
+    for from_end in [Some(8000), None, Some(1), Some(300), Some(1000)] {
+        cool(&mut server);
         server.terminate();
         let path = data_files(&server).remove(0);
         flip_bit(&path, from_end.map_or(20, |bytes| path.metadata().unwrap().len() - bytes));
@@ -205,7 +210,7 @@ fn a_primary_and_its_replica_heal_each_other_under_load() {
     [7, KEYS + 1].iter().for_each(|key| damage(&primary, &value(*key)));
     [4_000, KEYS + 2].iter().for_each(|key| damage(&replica, &value(*key)));
     damage(&primary, &noise(u64::MAX, 200_000)[100_000..]);
-    let syncs = info(&primary, "sync_full");
+    let syncs = info(&primary, "copies_begun");
     let write = || {
         for round in (0..100_000).take_while(|_| !is_done.load(Relaxed)) {
             each(&mut primary.client(), 0..400, |at| {
@@ -231,22 +236,22 @@ fn a_primary_and_its_replica_heal_each_other_under_load() {
     });
     assert_eq!(failing(&primary, 0..KEYS), [0_u64; 0]);
     assert_same(&replica, &primary);
-    assert_eq!(info(&primary, "sync_full"), syncs);
+    assert_eq!(info(&primary, "copies_begun"), syncs);
     eventually("the damaged files are removed", || !primary.data_dir().join("shard-000/damaged").exists());
 }
 
 #[test]
 fn if_both_copies_are_damaged_nothing_is_deleted_until_the_primary_is_salvaged() {
-    let (primary, replica) = pair();
-    for node in [&primary, &replica] {
-        damage(node, &value(7));
+    let (mut primary, mut replica) = pair();
+    for node in [&mut primary, &mut replica] {
+        restart_damaged(node, 7);
     }
     for node in [&primary, &replica] {
         scrub(node);
         eventually("it is said", || status(node)["why_unhealed"].as_str().unwrap().contains("checksum"));
         assert!(failing(node, 0..KEYS).contains(&7));
     }
-    let (has_worked, said) = tool(&["salvage", &replica.address().to_string(), "--yes"]);
+    let (has_worked, said) = tool(&["salvage", "-p", &replica.port().to_string(), "--yes"]);
     assert!(!has_worked && said.contains("their primary"), "{said}");
     salvage(&primary);
     wait_until_healed(&replica);
@@ -257,8 +262,7 @@ fn if_both_copies_are_damaged_nothing_is_deleted_until_the_primary_is_salvaged()
 fn a_new_replica_is_told_of_the_damage_and_gets_no_part_of_a_slot() {
     let (mut primary, replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
     set(&primary, 0..KEYS);
-    cool(&mut primary);
-    damage(&primary, &value(7));
+    restart_damaged(&mut primary, 7);
     assert_eq!(replica.client().ask(&format!("REPLICAOF 127.0.0.1 {} FORCE", primary.port())), Value::ok());
     eventually("it is told", || replica.log_tail().contains("the data is damaged"));
     assert_eq!(info(&replica, "master_link_status"), "down");

@@ -10,6 +10,8 @@ use haypile_replication::protocol::encode::Encoder;
 use haypile_replication::protocol::wire::Message;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -18,6 +20,8 @@ const SEND_PIECES: usize = 64;
 
 /// A connection that carries messages.
 pub struct Wire {
+    /// The last message says why the link ends, and may stand behind much data.
+    pub lingers: bool,
     stream: Socket,
     decoder: Decoder,
     encoder: Encoder,
@@ -42,11 +46,26 @@ impl Wire {
         let mut decoder = Decoder::new(REPLICA_MESSAGE_MAX_BYTES);
         decoder.feed(first);
         let (encoder, out) = (Encoder::default(), VecDeque::new());
-        Wire { stream, decoder, encoder, out, read: vec![0; READ_BYTES] }
+        Wire { lingers: false, stream, decoder, encoder, out, read: vec![0; READ_BYTES] }
     }
 
     pub fn queue(&mut self, message: &Message) {
         self.encoder.push(message);
+    }
+
+    /// Sends the last messages, as far as the socket takes them. If it lingers, it waits for the other side to close.
+    pub async fn finish(&mut self) -> Result<(), LinkError> {
+        const LINGER: Duration = Duration::from_secs(2);
+        self.flush()?;
+        let until = Instant::now() + LINGER;
+        while self.lingers
+            && Instant::now() < until
+            && matches!(timeout_at(until, self.ready()).await, Ok(Ok(())))
+            && self.read().and_then(|_| self.flush()).is_ok()
+        {
+            while self.next()?.is_some() {}
+        }
+        Ok(())
     }
 
     pub fn unsent_bytes(&self) -> usize {

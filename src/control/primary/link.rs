@@ -250,8 +250,7 @@ impl ReplicaLink {
             }
             self.note();
         }
-        // Sends the last messages, as far as the socket takes them.
-        self.wire.flush()?;
+        self.wire.finish().await?;
         Ok(self.closed.take().expect("checked above"))
     }
 
@@ -582,7 +581,10 @@ impl ReplicaLink {
                 }
                 self.read_chunk(shard);
             }
-            Some(Chunk::Failed(why)) => self.closed = Some(why),
+            Some(Chunk::Failed(why)) => {
+                self.wire.lingers = true;
+                self.refuse(why);
+            }
             None => {
                 let upto = copy.slots;
                 if copy.done < upto {

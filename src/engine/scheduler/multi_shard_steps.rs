@@ -255,8 +255,7 @@ impl MultiShardSteps {
                 StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end }
             }
             Err(error) => {
-                tracing::error!(shard = shard.id.0, %error, "reading failed");
-                let reply = Reply::Error(ClientError::reading_failed(&error));
+                let reply = Reply::Error(ClientError::reading_failed_in(shard.id, &error));
                 StepDone::Failed { gather: txn_id, shard: shard.id, reply }
             }
         };

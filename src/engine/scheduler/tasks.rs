@@ -347,8 +347,8 @@ impl Tasks {
                 self.retry(id, None, local, context);
             }
             Some((Waiter::Task(id), Err(error))) => {
-                tracing::error!(shard = self.tasks[id].call.shard.0, %error, "reading failed");
-                self.finish(id, Reply::Error(ClientError::reading_failed(&error)), Lsn::ZERO, local, context);
+                let error = ClientError::reading_failed_in(self.tasks[id].call.shard, &error);
+                self.finish(id, Reply::Error(error), Lsn::ZERO, local, context);
             }
         }
     }

@@ -180,8 +180,7 @@ fn keeping_decisions<'s, 'd: 's>(
         match snapshot.places.decisions(view, is_emptied) {
             Ok(decisions) => ran.effects.extend(decisions),
             Err(error) => {
-                tracing::error!(shard = snapshot.shard.0, %error, "reading failed");
-                let reply = ClientError::reading_failed(&error).into();
+                let reply = ClientError::reading_failed_in(snapshot.shard, &error).into();
                 return Ran { reply, tables: Vec::new(), effects: Vec::new(), ..ran };
             }
         }

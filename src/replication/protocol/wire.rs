@@ -65,7 +65,7 @@ pub enum Message {
         /// Slots that the replica asked for and the primary does not offer. Nothing of them is sent.
         missing: TableSlots,
     },
-    /// The primary refuses the subscription. Its only message.
+    /// The primary refuses the subscription, or cannot read a copy. Its last message.
     Refused {
         why: String,
     },

@@ -119,8 +119,7 @@ pub(super) fn failed(call: &Call<'_>, stop: Stop) -> Reply {
         Stop::Fault(why) => why,
         stop => format!("{stop:?}"),
     };
-    tracing::error!(shard = call.shard.0, command = call.command.spec.name, why, "reading failed");
-    Reply::Error(ClientError::reading_failed(&why))
+    Reply::Error(ClientError::reading_failed_in(call.shard, &why))
 }
 
 /// The blocked clients that must be served before this command. While no key is ready, this costs one check.

@@ -144,8 +144,7 @@ pub(super) async fn read<T: Send + 'static>(
         Stop::Client(error) => error.into(),
         stop => {
             let why = if let Stop::Fault(why) = stop { why } else { format!("{stop:?}") };
-            tracing::error!(shard = shard.0, why, "reading failed");
-            ClientError::reading_failed(&why).into()
+            ClientError::reading_failed_in(shard, &why).into()
         }
     })
 }

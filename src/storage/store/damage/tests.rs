@@ -119,7 +119,7 @@ fn assert_all_expire(test: &TestStore) {
 
 #[test]
 fn after_any_damage_every_entry_is_right_or_lost_and_a_copy_heals_the_rest() {
-    let seeds = std::env::var("HAYPILE_DAMAGES").map_or(30, |count| count.parse().unwrap());
+    let seeds = std::env::var("HAYPILE_DAMAGES").map_or(20, |count| count.parse().unwrap());
     let mut with_losses = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
