@@ -3,6 +3,7 @@
 
 #![allow(clippy::too_many_lines, clippy::unwrap_used, reason = "these are tests")]
 
+mod archive;
 mod chart;
 mod complexity;
 mod core_balance;

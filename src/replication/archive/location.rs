@@ -5,6 +5,7 @@
 //! This file does not know what the objects mean.
 
 mod listing;
+mod removal;
 mod upload;
 
 pub use super::retry::Retrying;
@@ -24,6 +25,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::RwLock;
 
 /// How many objects are removed with one request.
 const REMOVED_TOGETHER: usize = 1000;
@@ -39,6 +41,9 @@ pub struct Location {
     retries: Arc<Retries>,
     /// The directory in which unfinished uploads are noted.
     notes: Option<PathBuf>,
+    /// A removal from a directory has this alone: it may take a directory away that another task is about to write to, to
+    /// sync or to list.
+    directories: Arc<RwLock<()>>,
 }
 
 /// Takes bytes of an object, and where in it they stand. It may be given some again.
@@ -80,8 +85,16 @@ impl Location {
                 .map_err(|error| error.to_string())
                 .and_then(|()| LocalFileSystem::new_with_prefix(text).map_err(|error| error.to_string()));
             let store = store.map_err(|why| format!("{text}: {why}"))?;
-            let store = Arc::new(store.with_fsync(true).with_automatic_cleanup(true));
-            return Ok(Location { store, bucket: None, root: Name::default(), shown, retries, notes: None });
+            let store = Arc::new(store.with_fsync(true));
+            return Ok(Location {
+                store,
+                bucket: None,
+                root: Name::default(),
+                shown,
+                retries,
+                notes: None,
+                directories: Arc::default(),
+            });
         };
         if scheme != "s3" {
             return Err(format!("{text}: an archive is a directory or s3://BUCKET/PREFIX"));
@@ -96,6 +109,7 @@ impl Location {
             shown,
             retries,
             notes: None,
+            directories: Arc::default(),
         })
     }
 
@@ -150,6 +164,7 @@ impl Location {
     }
 
     async fn put_as(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Failure> {
+        let _directories_stay = self.directories.read().await;
         let (key, payload) = (self.name(name), PutPayload::from_bytes(bytes));
         let put = || self.store.put_opts(&key, payload.clone(), mode.clone().into());
         self.retry(name, || put().map_err(|error| self.failure(error))).await.map(drop)
@@ -254,6 +269,7 @@ impl Location {
         if self.is_bucket() {
             return Ok(());
         }
+        let _directories_stay = self.directories.read().await;
         let dirs: Vec<_> =
             Path::new(prefix).ancestors().map(|dir| format!("{self}/{}", dir.display())).collect();
         let sync = |dir: String| match File::open(&dir).and_then(|dir| dir.sync_all()) {
@@ -266,32 +282,50 @@ impl Location {
 
     pub async fn remove(&self, names: Vec<String>) -> Result<(), String> {
         for some in names.chunks(REMOVED_TOGETHER) {
-            let removed = self.retry(&some[0], || self.remove_once(some)).await;
-            removed.map_err(|failure| format!("{self}: removing: {failure}"))?;
+            let removed = match &self.bucket {
+                Some(bucket) => self
+                    .retry(&some[0], || self.remove_once(bucket, some))
+                    .await
+                    .map_err(|failure| failure.to_string()),
+                None => self.remove_files(some.to_vec()).await,
+            };
+            removed.map_err(|why| format!("{self}: removing: {why}"))?;
         }
         Ok(())
     }
 
-    async fn remove_once(&self, names: &[String]) -> Result<(), Failure> {
+    async fn remove_files(&self, names: Vec<String>) -> Result<(), String> {
+        let (root, alone) = (PathBuf::from(format!("{self}/")), self.directories.clone().write_owned().await);
+        let removed = tokio::task::spawn_blocking(move || {
+            // The thread has the lock, since it goes on if the task is aborted.
+            let _alone = alone;
+            removal::remove_below(&root, &names)
+        });
+        removed.await.map_err(|error| error.to_string())?
+    }
+
+    async fn remove_once(&self, bucket: &Bucket, names: &[String]) -> Result<(), Failure> {
         let keys: Vec<_> = names.iter().map(|name| Ok(self.name(name))).collect();
         let mut removed = self.store.delete_stream(stream::iter(keys).boxed());
         while let Some(one) = removed.next().await {
             match one.map_err(|error| self.failure(error)) {
                 // Not every store removes several objects with one request.
-                Err(failure) if failure.kind == Kind::Unsupported => return self.remove_singly(names).await,
-                // A bucket gives one answer for all of them, so it does not say that the others are gone.
-                Err(failure) if failure.kind == Kind::Missing && self.is_bucket() => {
-                    return self.remove_singly(names).await;
+                Err(failure) if failure.kind == Kind::Unsupported => {
+                    return self.remove_singly(bucket, names).await;
                 }
-                Err(failure) if failure.kind != Kind::Missing => return Err(failure),
-                _ => {}
+                // A bucket gives one answer for all of them, so it does not say that the others are gone.
+                Err(failure) if failure.kind == Kind::Missing => {
+                    return self.remove_singly(bucket, names).await;
+                }
+                Err(failure) => return Err(failure),
+                Ok(_) => {}
             }
         }
         Ok(())
     }
 
-    async fn remove_singly(&self, names: &[String]) -> Result<(), Failure> {
-        let store = self.bucket.as_ref().map_or(&*self.store, |bucket| &bucket.without_bulk_delete);
+    async fn remove_singly(&self, bucket: &Bucket, names: &[String]) -> Result<(), Failure> {
+        let store = &bucket.without_bulk_delete;
         for name in names {
             match store.delete(&self.name(name)).await.map_err(|error| self.failure(error)) {
                 Err(failure) if failure.kind != Kind::Missing => return Err(failure),

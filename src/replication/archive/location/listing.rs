@@ -65,6 +65,7 @@ impl Location {
     }
 
     async fn list_directory(&self, prefix: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Listed>, String> {
+        let _directories_stay = self.directories.read().await;
         let (root, prefix) = (PathBuf::from(format!("{self}/")), prefix.to_owned());
         let listed = tokio::task::spawn_blocking(move || walk(&root, prefix, is_wanted)).await;
         listed.map_err(|error| error.to_string())?

@@ -73,6 +73,7 @@ impl Location {
 
     /// Its temporary file is removed when the upload is dropped.
     async fn upload_to_directory(&self, source: &Source<'_>, name: &str) -> Result<(), Failure> {
+        let _directories_stay = self.directories.read().await;
         let mut upload =
             self.store.put_multipart(&self.name(name)).await.map_err(|error| self.failure(error))?;
         for number in 0..source.count() {
