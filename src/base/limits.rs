@@ -357,6 +357,8 @@ pub const FORWARD_REPLACED_MS: u64 = 1_000;
 pub const FORWARD_PATIENCE: Duration = Duration::from_secs(60);
 /// How long commands that write a slot may take to finish when it is to change hands.
 pub const SLOT_HOLD_WAIT: Duration = Duration::from_millis(500);
+/// How much of its lost ranges a node works out in one pass over the log of its archive.
+pub const ARCHIVE_HEAL_BYTES: usize = 16 << 20;
 /// How long the logs may take to reach the disk when a backup is made.
 pub const BACKUP_LOG_WAIT: Duration = Duration::from_secs(30);
 /// While logs grow, new records are sent to replicas at this interval, because each send costs the primary as

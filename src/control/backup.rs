@@ -12,14 +12,16 @@ use haypile_base::clock::now_ms;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::{CoreId, SlotHash};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message, Replicate, Replicated};
+use haypile_base::slot::{CoreId, SlotHash, set};
+use haypile_engine::scheduler::messages::{
+    CoreRequest, CoreResponse, Message, Repair, Replicate, Replicated,
+};
 use haypile_replication::archive::BASE_ON_DISK;
 use haypile_replication::archive::ship::{ArchiveRequest, ArchiveRequests};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::checkpoint::manifest::NodeIdentity;
-use haypile_storage::checkpoint::{self, BackupDir, Stage};
-use haypile_storage::store::LiveFiles;
+use haypile_storage::checkpoint::{self, BackupDir, Gathered, Stage, Verified};
+use haypile_storage::store::{LiveFiles, has_suspects};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -55,7 +57,7 @@ pub async fn run(hub: Rc<Hub>, wait: bool) -> Reply {
 async fn save(hub: Rc<Hub>) -> Result<(), String> {
     // Cores that have ended do not answer any more.
     let made = tokio::select! {
-        made = make(&hub, dumps(&hub), None) => made,
+        made = make(&hub) => made,
         () = stops(&hub) => Err(STOPS.to_owned()),
     };
     hub.saves.end(&made, now_ms() / 1000);
@@ -91,9 +93,8 @@ pub async fn for_archive(hub: Rc<Hub>, mut asked: ArchiveRequests) {
         while !hub.saves.begin() {
             sleep(STOP_POLL_EVERY).await;
         }
-        let dir = haypile_replication::archive::sending(&hub.cores.node.data_dir);
         let made = tokio::select! {
-            made = make(&hub, BackupDir { dir, prefix: String::new(), expire_days: 0 }, Some(BASE_ON_DISK)) => made,
+            made = make_base(&hub) => made,
             () = stops(&hub) => Err(STOPS.to_owned()),
         };
         hub.saves.end_unseen();
@@ -111,31 +112,92 @@ fn dumps(hub: &Hub) -> BackupDir {
     }
 }
 
-/// `kept`: see `finish_in_place`. None: all files are gathered in `dir`.
-async fn make(hub: &Rc<Hub>, dir: BackupDir, kept: Option<&'static str>) -> Result<PathBuf, String> {
-    let shared = hub.cores.shared.clone();
-    let stops = move || shared.stopping.load(Ordering::Acquire);
-    let _shards_stay = hub.shard_files.lock().await;
-    let (stage, time_ms) = tokio::select! {
-        biased;
-        why = hub.cores.disk_failure() => return Err(why),
-        staged = stage(hub, stops.clone()) => staged?,
-    };
-    let (node, saves) = (settled(hub), hub.saves.clone());
-    let has_disks = hub.cores.published.disks.are_listed();
-    let copied = move |done, total| {
+/// Finds the last backup from before the start.
+pub async fn recall(hub: Rc<Hub>) {
+    let (dir, node) = (dumps(&hub), settled(&hub).id);
+    match blocking(move || dir.newest(&node)).await {
+        Ok(Some((path, time_ms))) => {
+            let mut last = hub.saves.lock();
+            if last.path.is_none() {
+                (last.path, last.saved_s) = (Some(path), time_ms / 1000);
+            }
+        }
+        Ok(None) => {}
+        Err(why) => tracing::warn!(why, "the time of the last backup is unknown"),
+    }
+}
+
+async fn make(hub: &Rc<Hub>) -> Result<PathBuf, String> {
+    let (dir, node, shared, saves) = (dumps(hub), settled(hub), hub.cores.shared.clone(), hub.saves.clone());
+    let goes_on = move |done, total| {
         saves.lock().copied = (done, total);
-        !stops()
+        !shared.stopping.load(Ordering::Acquire)
     };
-    blocking(move || match kept.filter(|_| has_disks) {
-        Some(kept) => checkpoint::finish_in_place(stage, &dir, &node, time_ms, Path::new(kept)),
-        None => checkpoint::finish(stage, &dir, &node, time_ms, &copied),
+    let (copied, disks) = (goes_on.clone(), hub.cores.published.disks.clone());
+    let damaged_before = hub.cores.published.damage.lock().damaged_files;
+    let gathered =
+        with_stage(hub, move |stage, time_ms| Gathered::new(stage, &dir, (&node, time_ms), &copied)).await?;
+    if hub.cores.shards().any(|shard| has_suspects(&disks.shard_dir(shard)))
+        || hub.cores.published.damage.lock().damaged_files != damaged_before
+    {
+        hub.verified.set(Verified::default());
+    }
+    // This may take hours, during which shards flush, move and are repaired.
+    let verified = hub.verified.take();
+    let (path, verified) = blocking(move || gathered.finish(&disks, verified, &goes_on)).await?;
+    hub.verified.set(verified);
+    Ok(path)
+}
+
+/// The archive verifies the files as it sends them.
+async fn make_base(hub: &Rc<Hub>) -> Result<PathBuf, String> {
+    let dir = haypile_replication::archive::sending(&hub.cores.node.data_dir);
+    let (dir, node) = (BackupDir { dir, prefix: String::new(), expire_days: 0 }, settled(hub));
+    with_stage(hub, move |stage, time_ms| {
+        checkpoint::finish_in_place(stage, &dir, &node, time_ms, Path::new(BASE_ON_DISK))
     })
     .await
 }
 
+/// Calls `take` on another thread, with the linked files and their moment.
+async fn with_stage<T: Send + 'static>(
+    hub: &Rc<Hub>,
+    take: impl FnOnce(Stage, u64) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let shared = hub.cores.shared.clone();
+    let _shards_stay = hub.shard_files.lock().await;
+    let (stage, time_ms) = tokio::select! {
+        biased;
+        why = hub.cores.disk_failure() => return Err(why),
+        staged = stage(hub, move || shared.stopping.load(Ordering::Acquire)) => staged?,
+    };
+    blocking(move || take(stage, time_ms)).await
+}
+
+/// Asks the shards, since the node's report lags. They lose no range while `shard_files` is locked.
+async fn refuse_damage(cores: &Cores) -> Result<(), String> {
+    let (mut slots, mut is_in_repair) = (Vec::new(), cores.published.damage.lock().unreplaced_files > 0);
+    for answer in cores.ask_each(|_| Replicate::Repair(Repair::Look)).await {
+        let Replicated::Store(state) = answer else { unreachable!("a shard answers what it is asked") };
+        slots.extend(state.damaged.iter().map(|(table, slot, _)| (*table, *slot)));
+        is_in_repair |= !state.files.lost().is_empty();
+    }
+    if !slots.is_empty() {
+        let slots = set::shown_all(&set::of(slots));
+        return Err(format!(
+            "the slots {slots} are damaged: no backup is made until they are healed or salvaged"
+        ));
+    }
+    if is_in_repair {
+        Err("a file is damaged: no backup is made until it is repaired".into())
+    } else {
+        Ok(())
+    }
+}
+
 /// Chooses the moment, and links the files as of it.
 async fn stage(hub: &Rc<Hub>, stops: impl Fn() -> bool + Send + 'static) -> Result<(Stage, u64), String> {
+    refuse_damage(&hub.cores).await?;
     let latches = latch_between_records(hub).await?;
     // What RocksDB is given from here on may be newer than the moment.
     let _frozen = FrozenFiles(&hub.cores);

@@ -25,7 +25,9 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::latest::LatestCopy;
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
+use haypile_storage::checkpoint::Verified;
 use haypile_storage::checkpoint::status::Saves;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::{Mutex, Notify};
@@ -49,6 +51,7 @@ pub struct Hub {
     pub redis_backlogs: Rc<Backlogs>,
     /// Backups.
     pub saves: Arc<Saves>,
+    pub verified: Cell<Verified>,
     /// Locked while a backup is made, and while a shard's files change their place.
     pub shard_files: Mutex<()>,
     /// Locked while files are verified and replaced, until the node's report says so.
@@ -119,6 +122,7 @@ impl Hub {
             codis,
             redis_backlogs,
             saves,
+            verified: Cell::default(),
             shard_files: Mutex::default(),
             containing: Mutex::default(),
             has_lost_ranges: Notify::new(),

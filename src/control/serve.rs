@@ -33,6 +33,7 @@ use tokio::time::Instant;
 /// Does the work of the thread until the process stops.
 pub async fn run(hub: Rc<Hub>, bell: Doorbell, archive: Option<ArchiveRequests>) -> io::Result<()> {
     hub.begin().await;
+    tokio::task::spawn_local(backup::recall(hub.clone()));
     if let Some(requests) = archive {
         tokio::task::spawn_local(backup::for_archive(hub.clone(), requests));
     }

@@ -3,7 +3,9 @@
 mod archive;
 mod certificates;
 mod changes;
+mod damaged;
 mod faults;
+mod healing;
 mod moments;
 mod other_files;
 mod store;

@@ -1,5 +1,6 @@
 //! Asks every other copy for this node's lost ranges, until none is left.
 
+use super::archive::FromArchive;
 use super::fetch::Source;
 use super::shard::{self, on_store};
 use super::window::{self, LAG_POLL, LAG_WAIT, includes};
@@ -24,12 +25,14 @@ const ROUND_BYTES: usize = 8 << 20;
 
 pub async fn run(hub: Rc<Hub>) {
     let (cores, mut pause, mut passes) = (&hub.cores, PAUSE_MIN, BTreeMap::new());
+    let mut archive = FromArchive::default();
     loop {
         let shards = shard::publish(cores).await;
         let mut reasons = BTreeSet::new();
         pause = PAUSE_MAX.min(2 * pause);
         for shard in shards.iter().copied() {
-            for done in [heal(&hub, shard).await, tidy(&hub, shard, passes.entry(shard).or_default()).await] {
+            let healed = heal(&hub, shard).await.map_err(|why| archive.heal(&hub, shard, why));
+            for done in [healed, tidy(&hub, shard, passes.entry(shard).or_default()).await] {
                 match done {
                     Ok(true) => pause = PAUSE_MIN,
                     Ok(false) => {}

@@ -4,8 +4,10 @@
 //! 1. A read, a compaction or the scrubber (`scrub.rs`) meets a bad block, and its file becomes a suspect.
 //! 2. The file is verified, and replaced by its readable entries (`contain.rs`). Keys that it may have lost answer errors.
 //! 3. Just these are fetched from another copy (`heal.rs`, `fetch.rs`, `window.rs`). No role changes and no client waits.
+//!    If no node has them, they come from the archive (`archive.rs`).
 //! 4. Without another copy, the operator gives them up (`salvage.rs`).
 
+mod archive;
 mod command;
 mod contain;
 mod fetch;

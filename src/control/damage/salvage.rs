@@ -90,6 +90,7 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
         if ranges.is_empty() {
             continue;
         }
+        super::archive::note_salvage(hub).await?;
         // No crash may bring back a broken value.
         cores.sync_logs().await;
         let place = shard::with_files_kept(hub, shard, async |state| match state.files.lost() == lost {

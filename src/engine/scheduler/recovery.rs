@@ -370,7 +370,7 @@ fn read_bodies(plans: &mut [ShardPlan], coordinator: ShardId, after: Lsn) -> Res
 }
 
 /// One shard's operations in the body of a commit record.
-fn share_of(
+pub fn share_of(
     body: Bytes,
     is_mine: &dyn Fn(&Operation) -> bool,
 ) -> Result<ShardWork, Box<dyn std::error::Error + Send + Sync>> {
@@ -394,7 +394,7 @@ fn share_of(
 /// Whether an operation of a commit record belongs to the coordinator shard: the record's touches are that shard's
 /// slots, ascending. The placement cannot tell, because slots may have moved since. A FLUSHDB that touches none of its
 /// slots has changed nothing there.
-fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
+pub fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
     let has = |of: TableId, slot: Slot| {
         touches.binary_search_by_key(&(of, slot), |touch| (touch.table, touch.slot)).is_ok()
     };

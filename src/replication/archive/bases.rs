@@ -4,6 +4,7 @@
 //! RocksDB's files never change, so a file that the archive already has is not sent again.
 
 use super::FORMAT;
+use super::data_files::DataFiles;
 use super::location::Location;
 use super::names::{self, PieceName};
 use haypile_base::slot::ShardId;
@@ -123,7 +124,12 @@ pub async fn find_obstacle(location: &Location, node: &str) -> Result<Option<Str
 }
 
 /// Makes a base of the backup in `dir`. `outdated`: the times of settings that are older than the base, but seem newer.
-pub async fn send(location: &Location, dir: &Path, outdated: &BTreeSet<u64>) -> Result<Base, String> {
+pub async fn send(
+    location: &Location,
+    dir: &Path,
+    outdated: &BTreeSet<u64>,
+    data_files: &DataFiles,
+) -> Result<Base, String> {
     let mut backup = Manifest::read(dir)?;
     let time_ms = backup.time_ms;
     let mut logs = Vec::new();
@@ -138,13 +144,18 @@ pub async fn send(location: &Location, dir: &Path, outdated: &BTreeSet<u64>) -> 
     let there: HashSet<(String, u64)> = location.list(names::FILES).await?.into_iter().collect();
     location.sync(names::FILES).await?;
     let (all, mut sent) = (backup.bytes(), 0);
-    let (mut objects, mut told) = (Vec::new(), Instant::now());
-    for entry in &backup.file {
-        let object = object(dir, entry, time_ms)?;
-        if !there.contains(&(object.clone(), entry.bytes)) {
-            location.upload(&dir.join(&entry.path), &object).await?;
+    let objects =
+        backup.file.iter().map(|entry| object(dir, entry, time_ms)).collect::<Result<Vec<_>, _>>()?;
+    data_files.trust_only(&objects);
+    let mut told = Instant::now();
+    for (entry, object) in backup.file.iter().zip(&objects) {
+        if entry.crc32.is_some() {
+            location.upload(&dir.join(&entry.path), object).await?;
+        } else if there.contains(&(object.clone(), entry.bytes)) {
+            data_files.reuse(location, dir, &entry.path, object).await?;
+        } else {
+            data_files.send(location, dir, &entry.path, object).await?;
         }
-        objects.push(object);
         sent += entry.bytes;
         if told.elapsed() > LOG_PROGRESS_EVERY {
             told = Instant::now();
@@ -161,7 +172,8 @@ pub async fn send(location: &Location, dir: &Path, outdated: &BTreeSet<u64>) -> 
     Ok(base)
 }
 
-fn object(dir: &Path, entry: &Entry, time_ms: u64) -> Result<String, String> {
+/// The name of the object for a file of the backup in `dir`.
+pub fn object(dir: &Path, entry: &Entry, time_ms: u64) -> Result<String, String> {
     if entry.crc32.is_some() {
         return Ok(names::of_base(time_ms, &entry.path));
     }
@@ -178,22 +190,15 @@ fn tail(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
     Ok(tail)
 }
 
-/// Removes the bases that no moment of the last `days` needs (0: removes none), and all objects that no base
+/// Removes the bases that no moment from `oldest` on needs (0: removes none), and all objects that no base
 /// needs, including the remains of a base that failed. No base may be uploading meanwhile. `newest`: the time
 /// of the newest base, which the store may not list yet; 0 if there is none.
-pub async fn clean_up(
-    location: &Location,
-    node: &str,
-    now_ms: u64,
-    days: u32,
-    newest: u64,
-) -> Result<(), String> {
+pub async fn clean_up(location: &Location, node: &str, oldest: u64, newest: u64) -> Result<(), String> {
     let mut times = times(location).await?;
     location.sync(names::BASES).await?;
     if newest != 0 && !times.contains(&newest) {
         times.insert(times.partition_point(|time| *time < newest), newest);
     }
-    let oldest = if days == 0 { 0 } else { now_ms.saturating_sub(u64::from(days) * 24 * 3_600_000) };
     // The newest may not have the latest time, if the clock was set back.
     let is_old = |time: &u64| *time <= oldest && (newest == 0 || *time <= newest);
     let (old, kept) = times.split_at(times.partition_point(is_old).saturating_sub(1));

@@ -138,7 +138,11 @@ impl Archive {
     }
 
     /// The pieces of a shard's log, by segment, from this one on.
-    async fn segments(&self, shard: ShardId, from: Option<LogStart>) -> Result<Vec<Vec<PieceName>>, String> {
+    pub(super) async fn segments(
+        &self,
+        shard: ShardId,
+        from: Option<LogStart>,
+    ) -> Result<Vec<Vec<PieceName>>, String> {
         let mut pieces = PieceName::among(&self.location.list(&names::logs(shard)).await?);
         pieces.retain(|piece| from.is_none_or(|from| piece.first >= from.first));
         pieces.sort();
@@ -179,7 +183,12 @@ impl Archive {
     }
 
     /// The file of those pieces of a segment that were written until `time_ms`.
-    fn segment(&self, shard: ShardId, pieces: &[PieceName], time_ms: u64) -> Result<Wanted, String> {
+    pub(super) fn segment(
+        &self,
+        shard: ShardId,
+        pieces: &[PieceName],
+        time_ms: u64,
+    ) -> Result<Wanted, String> {
         let name = pieces[0].name.rsplit_once('/').map_or("", |(segment, _)| segment).to_owned();
         let (mut objects, mut end) = (Vec::new(), 0);
         for piece in pieces {

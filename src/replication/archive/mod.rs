@@ -2,7 +2,8 @@
 //! FORMAT.md describes its objects, and `names` makes their names.
 //!
 //! `ship` adds to the archive while the server runs: new log records (`links`, `logs`), the settings files
-//! (`settings`), and base backups (`bases`). `fetch` and `downloads` make a data directory from it.
+//! (`settings`), and base backups (`bases`, `data_files`). `fetch` and `downloads` make a data directory from it.
+//! `shard_copy` and `ranges` get back what damage has taken from a running node, unless `salvaged` forbids it.
 //! `location` reads and writes objects, and `owner` checks which node they belong to. `bucket`, `http`,
 //! `trust`, `failure` and `retry` talk to an S3-compatible store. This module does not know how a node makes a backup.
 //!
@@ -11,6 +12,7 @@
 
 mod bases;
 mod bucket;
+mod data_files;
 mod downloads;
 mod failure;
 pub mod fetch;
@@ -20,15 +22,20 @@ pub mod location;
 mod logs;
 mod names;
 mod owner;
+mod ranges;
 mod retry;
+pub mod salvaged;
 pub mod scratch;
 mod settings;
+mod shard_copy;
 pub mod ship;
 pub mod status;
 mod trust;
 
 pub use bases::{BASE_ON_DISK, sending, staging};
 pub use downloads::{Downloads, UNFINISHED, is_download, remove_downloads};
+pub use ranges::Ranges;
+pub use shard_copy::{ArchivedShard, ShardCopy};
 
 use serde::{Deserialize, Serialize};
 

@@ -72,7 +72,7 @@ fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
-fn remove_abandoned(within: &Path, prefix: &str) -> io::Result<()> {
+pub(super) fn remove_abandoned(within: &Path, prefix: &str) -> io::Result<()> {
     // In a directory that may only be written, nothing can be found.
     for entry in fs::read_dir(within).into_iter().flatten().flatten() {
         let name = entry.file_name();

@@ -72,6 +72,9 @@ impl ArchiveStatus {
             (Err(why), _) if activity == Activity::Cleanup => {
                 tracing::warn!(why, "the archive keeps what it does not need")
             }
+            (Err(why), _) if activity == Activity::Base => {
+                tracing::error!(why, "the archive gets no new base")
+            }
             (Err(why), _) => tracing::error!(why, "the archive stands still"),
         }
     }

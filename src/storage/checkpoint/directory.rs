@@ -43,7 +43,7 @@ fn is_time_name(name: &str) -> bool {
 pub fn remove_backups(dir: &Path, node: &str) -> Result<(), String> {
     let all = BackupDir { dir: dir.to_owned(), prefix: String::new(), expire_days: 0 };
     all.remove_unfinished(node)?;
-    all.backups("")?.iter().try_for_each(|backup| remove_if_older(backup, node, None).map(drop))
+    all.backups("")?.iter().try_for_each(|backup| remove_own(backup, node))
 }
 
 impl BackupDir {
@@ -101,36 +101,48 @@ impl BackupDir {
         all.try_for_each(|left| remove(&left).map_err(at(&left)))
     }
 
-    /// `newest` stays in any case.
-    pub(super) fn remove_expired(&self, newest: &Path, node: &str) -> Result<(), String> {
+    /// The backups of this node that are too old to be kept.
+    pub(super) fn expired(&self, node: &str) -> Result<Vec<PathBuf>, String> {
         if self.expire_days == 0 {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let limit = Duration::from_secs(u64::from(self.expire_days) * 24 * 3600);
-        for backup in self.backups("")?.into_iter().filter(|backup| backup != newest) {
-            if remove_if_older(&backup, node, Some(limit))? {
-                tracing::info!(path = %backup.display(), "an expired backup was removed");
-            }
-        }
-        Ok(())
+        let age = |file: &Path| fs::metadata(file).and_then(|of| of.modified()).ok()?.elapsed().ok();
+        let mut all = self.backups("")?;
+        all.retain(|backup| {
+            age(&manifest_file(backup)) > Some(limit) && own_manifest(backup, node).is_some()
+        });
+        Ok(all)
+    }
+
+    /// The directory and the moment of this node's newest backup.
+    pub fn newest(&self, node: &str) -> Result<Option<(PathBuf, u64)>, String> {
+        let mut all = if self.dir.is_dir() { self.backups("")? } else { Vec::new() };
+        all.sort();
+        Ok(all.into_iter().rev().find_map(|backup| {
+            let manifest = Manifest::read(&backup).ok().filter(|manifest| manifest.node == node)?;
+            Some((backup, manifest.time_ms))
+        }))
     }
 }
 
-/// Removes a backup if this node has made it, and longer ago than `limit`. Returns whether it has.
-fn remove_if_older(backup: &Path, node: &str, limit: Option<Duration>) -> Result<bool, String> {
+fn manifest_file(backup: &Path) -> PathBuf {
     let expired = backup.join(EXPIRED);
-    let file = if expired.exists() { expired.clone() } else { backup.join(manifest::NAME) };
-    let age =
-        fs::metadata(&file).and_then(|of| of.modified()).ok().and_then(|written| written.elapsed().ok());
-    if limit.is_some() && age <= limit {
-        return Ok(false);
-    }
-    // Without a manifest that can be read, nothing says whose files these are.
-    let manifest = fs::read_to_string(&file).ok().and_then(|text| Manifest::parse(&text).ok());
-    let Some(manifest) = manifest.filter(|manifest| manifest.node == node) else { return Ok(false) };
+    if expired.exists() { expired } else { backup.join(manifest::NAME) }
+}
+
+/// Without a manifest that can be read, nothing says whose files these are.
+fn own_manifest(backup: &Path, node: &str) -> Option<Manifest> {
+    let manifest = Manifest::parse(&fs::read_to_string(manifest_file(backup)).ok()?).ok();
+    manifest.filter(|manifest| manifest.node == node)
+}
+
+/// Removes a backup if this node has made it.
+pub(super) fn remove_own(backup: &Path, node: &str) -> Result<(), String> {
+    let Some(manifest) = own_manifest(backup, node) else { return Ok(()) };
     // From here on the directory is no backup. If the removal is interrupted, the next one finishes it.
-    let removed = fs::rename(&file, &expired).and_then(|()| remove_listed(backup, &manifest));
-    removed.map_err(at(backup)).map(|()| true)
+    let renamed = fs::rename(manifest_file(backup), backup.join(EXPIRED));
+    renamed.and_then(|()| remove_listed(backup, &manifest)).map_err(at(backup))
 }
 
 fn remove_listed(backup: &Path, manifest: &Manifest) -> io::Result<()> {

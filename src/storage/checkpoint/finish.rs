@@ -2,18 +2,21 @@
 //! once it is complete.
 
 use super::at;
-use super::directory::BackupDir;
+use super::directory::{BackupDir, remove_own};
 use super::manifest::{Entry, Manifest, NodeIdentity, files_below};
 use super::stage::{Stage, StagedShard, is_of_backup, make_empty, remove};
+use super::verify::Verified;
 use crate::binlog::{self, LogOptions, Lsn, RealDisk, Resume, extract};
+use crate::disks::Disks;
 use haypile_base::slot::ShardId;
+use haypile_base::util::atomic_file;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-/// Turns the linked files into a backup as of `time_ms`, and returns its directory. `copied` is called with
-/// the bytes copied so far and the total, and returns whether to continue.
+/// Turns the linked files into a verified backup as of `time_ms`, and returns its directory. `copied` is called with
+/// the bytes copied or verified so far and the total, and returns whether to continue.
 pub fn finish(
     stage: Stage,
     target: &BackupDir,
@@ -21,11 +24,14 @@ pub fn finish(
     time_ms: u64,
     copied: &dyn Fn(u64, u64) -> bool,
 ) -> Result<PathBuf, String> {
-    finish_with(stage, target, (node, time_ms), &|stage, new| move_files(&stage.dirs(), new, copied))
+    let disks = Disks::single(atomic_file::directory(&stage.dir), "", node.shards);
+    let gathered = Gathered::new(stage, target, (node, time_ms), copied)?;
+    gathered.finish(&disks, Verified::default(), copied).map(|(path, _)| path)
 }
 
-/// Like `finish`, but copies nothing. The shards of the other disks stay there, in the directory `kept` of each, and the
-/// backup has symbolic links to them. `target` must be on the disk of the data directory.
+/// Like `finish`, but neither copies nor verifies SST files, and so lets no backup expire. The shards of the other disks
+/// stay there, in the directory `kept` of each, and the backup has symbolic links to them. `target` must be on the disk
+/// of the data directory.
 pub fn finish_in_place(
     stage: Stage,
     target: &BackupDir,
@@ -33,7 +39,7 @@ pub fn finish_in_place(
     time_ms: u64,
     kept: &Path,
 ) -> Result<PathBuf, String> {
-    finish_with(stage, target, (node, time_ms), &|stage, new| {
+    let gathered = Gathered::with(stage, target, (node, time_ms), &|stage, new| {
         move_files(&[&stage.dir], new, &|_, _| true)?;
         for other in &stage.others {
             let kept = other.with_file_name(kept);
@@ -44,41 +50,90 @@ pub fn finish_in_place(
             }
         }
         Ok(())
-    })
+    });
+    gathered?.give_name()
 }
 
-/// `fill` puts the staged files into a directory that does not exist yet.
-fn finish_with(
-    stage: Stage,
-    target: &BackupDir,
-    (node, time_ms): (&NodeIdentity, u64),
-    fill: &dyn Fn(&Stage, &Path) -> Result<(), String>,
-) -> Result<PathBuf, String> {
-    for (number, shard) in stage.shards.iter().enumerate() {
-        end_log(&shard.dir.join("log"), ShardId(number as u16), shard)?;
+/// The files of a backup under a temporary name. They need nothing of the node any more, and are removed when this is
+/// dropped.
+pub struct Gathered {
+    dir: PathBuf,
+    files: Vec<PathBuf>,
+    target: BackupDir,
+    node: NodeIdentity,
+    time_ms: u64,
+    ends: Vec<u64>,
+}
+
+impl Drop for Gathered {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.dir) {
+            tracing::warn!(dir = %self.dir.display(), %error, "an unfinished backup stays until the next one");
+        }
     }
-    fs::create_dir_all(&target.dir).map_err(at(&target.dir))?;
-    target.remove_unfinished(&node.id)?;
-    let new = target.unfinished_name(time_ms, &node.id);
-    let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
-    // If one of these files disappears meanwhile, the backup fails.
-    let mut files = Vec::new();
-    for dir in stage.dirs() {
-        files.extend(staged_files(dir)?);
+}
+
+impl Gathered {
+    /// The first half of `finish`.
+    pub fn new(
+        stage: Stage,
+        target: &BackupDir,
+        of: (&NodeIdentity, u64),
+        copied: &dyn Fn(u64, u64) -> bool,
+    ) -> Result<Gathered, String> {
+        Gathered::with(stage, target, of, &|stage, new| move_files(&stage.dirs(), new, copied))
     }
-    files.sort();
-    let made = fill(&stage, &new)
-        .and_then(|()| complete(&new, files, node, (time_ms, ends)))
-        .and_then(|()| target.give_name(&new, time_ms));
-    let path = made.map_err(|why| match remove(&new) {
-        Ok(()) => why,
-        Err(error) => format!("{why}; and {}: {error}", new.display()),
-    })?;
-    sync_dir(&target.dir)?;
-    if let Err(why) = target.remove_expired(&path, &node.id) {
-        tracing::warn!(why, "an old backup could not be removed");
+
+    /// `fill` puts the staged files into a directory that does not exist yet.
+    fn with(
+        stage: Stage,
+        target: &BackupDir,
+        (node, time_ms): (&NodeIdentity, u64),
+        fill: &dyn Fn(&Stage, &Path) -> Result<(), String>,
+    ) -> Result<Gathered, String> {
+        for (number, shard) in stage.shards.iter().enumerate() {
+            end_log(&shard.dir.join("log"), ShardId(number as u16), shard)?;
+        }
+        fs::create_dir_all(&target.dir).map_err(at(&target.dir))?;
+        target.remove_unfinished(&node.id)?;
+        let dir = target.unfinished_name(time_ms, &node.id);
+        let ends = stage.shards.iter().map(|shard| shard.end.0).collect();
+        // If one of these files disappears meanwhile, the backup fails.
+        let mut files = Vec::new();
+        for dir in stage.dirs() {
+            files.extend(staged_files(dir)?);
+        }
+        files.sort();
+        let gathered = Gathered { dir, files, target: target.clone(), node: node.clone(), time_ms, ends };
+        fill(&stage, &gathered.dir).map(|()| gathered)
     }
-    Ok(path)
+
+    /// The second half. `verified` is what the last call has returned.
+    pub fn finish(
+        self,
+        disks: &Disks,
+        verified: Verified,
+        goes_on: &dyn Fn(u64, u64) -> bool,
+    ) -> Result<(PathBuf, Verified), String> {
+        let expired = self.target.expired(&self.node.id)?;
+        // A file may have decayed since it was verified, and an expired backup may be the last one without it.
+        let trusted = if expired.is_empty() { verified } else { Verified::default() };
+        let verified = trusted.renew(disks, (&self.dir, &self.files), goes_on)?;
+        let path = self.give_name()?;
+        for backup in expired {
+            match remove_own(&backup, &self.node.id) {
+                Ok(()) => tracing::info!(path = %backup.display(), "an expired backup was removed"),
+                Err(why) => tracing::warn!(why, "an old backup could not be removed"),
+            }
+        }
+        Ok((path, verified))
+    }
+
+    fn give_name(&self) -> Result<PathBuf, String> {
+        complete(&self.dir, self.files.clone(), &self.node, (self.time_ms, self.ends.clone()))?;
+        let path = self.target.give_name(&self.dir, self.time_ms)?;
+        sync_dir(&self.target.dir).map(|()| path)
+    }
 }
 
 /// Truncates a shard's log at the backup's point in time, and verifies that it reaches that far.

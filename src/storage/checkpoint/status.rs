@@ -16,20 +16,20 @@ pub struct Saves {
 pub struct LastSave {
     /// When the current backup started.
     pub began: Option<Instant>,
-    /// While a backup is copied to another file system: the bytes copied so far, and the total.
+    /// While a backup is copied to another file system, or verified: the bytes so far, and the total.
     pub copied: (u64, u64),
     /// The sum of the last LSNs of all logs, at the point in time of the current or last backup.
     pub moment_lsns: u64,
     /// The same sum for the last successful backup since startup.
     pub saved_lsns: Option<u64>,
-    /// The time of the last successful backup, in seconds since the epoch. Before the first, it is the time
+    /// The time of the last successful backup, in seconds since the epoch. While `path` is None, it is the time
     /// when the server started.
     pub saved_s: u64,
     /// How many have succeeded since the start.
     pub count: u64,
     /// How long the last one took, whether it succeeded or not.
     pub took: Option<Duration>,
-    /// The directory of the last successful backup since startup.
+    /// The directory of the last successful backup, which may be from before the start.
     pub path: Option<PathBuf>,
     /// Why the last one has failed, if it has.
     pub error: Option<String>,

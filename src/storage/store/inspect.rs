@@ -4,6 +4,7 @@
 //! thing that RocksDB cannot read; the error names the file and the place.
 
 use super::damage::directories;
+use super::damage::heal::EntryRange;
 use super::damage::lost::Lost;
 use super::damage::table::{FileError, verify_file};
 use super::families::Database;
@@ -148,6 +149,31 @@ impl Inspected {
             split_time_key(key).map(drop).ok_or("an entry of the time index without its parts")
         })?;
         Ok(all)
+    }
+
+    /// Visits the keys and values of a range, as `Entry` has them, family by family. A key that comes again has a newer
+    /// value. If `visit` returns false, it wants no higher keys.
+    pub fn entries(
+        &self,
+        generation: Generation,
+        range: &EntryRange,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        if self.lost().meets(generation) {
+            return Err(StoreError::Lost);
+        }
+        let (from, to) = range.bounds(generation);
+        for family in self.db.existing(Family::OF_SLOTS).filter(|of| (*of != Family::Row) == range.element) {
+            let mut read = ReadOptions::default();
+            read.set_iterate_upper_bound(to.clone());
+            let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
+            iter.seek(&from);
+            while iter.item().is_some_and(|(key, value)| visit(&key[size_of::<Generation>()..], value)) {
+                iter.next();
+            }
+            iter.status().map_err(StoreError::of("reading the store"))?;
+        }
+        Ok(())
     }
 
     fn each(

@@ -204,7 +204,7 @@ fn backups_that_are_kept_in_the_directory_of_the_archives_links_stay() {
     eventually("it is gone", || !kept.exists());
 }
 
-fn make_old(backup: &Path) {
+pub fn make_old(backup: &Path) {
     let manifest = fs::File::options().append(true).open(backup.join("backup.toml")).expect("it has one");
     manifest.set_modified(SystemTime::now() - Duration::from_secs(3 * 24 * 3600)).expect("it is ours");
 }

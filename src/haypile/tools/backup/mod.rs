@@ -84,7 +84,7 @@ fn make(server: &Server) -> Result<String, String> {
 
 fn save(server: &Server) -> Result<String, Failure> {
     let mut client = server.client(ANSWER_WAIT)?;
-    // A backup that must be copied to another file system may take hours.
+    // A backup that has much to copy or to verify may take hours.
     client.set_patience(None)?;
     let mut other = Watching::connect(server, ANSWER_WAIT)?;
     thread::scope(|scope| {

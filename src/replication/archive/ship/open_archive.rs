@@ -3,6 +3,7 @@
 
 use super::shipper::{LINK_EVERY, Shipper};
 use crate::archive::Until;
+use crate::archive::data_files::DataFiles;
 use crate::archive::location::Location;
 use crate::archive::logs::CLOCK_STEP_MS;
 use crate::archive::owner::Owner;
@@ -41,6 +42,9 @@ pub(super) struct OpenArchive {
     pub damage: RefCell<Option<String>>,
     /// A base was begun since the unfinished uploads were last aborted.
     pub is_uploading: Cell<bool>,
+    pub data_files: DataFiles,
+    /// The moments before this one have expired. Only a verified base moves it on, so the last good one stays.
+    pub oldest_ms: Cell<u64>,
 }
 
 impl OpenArchive {
@@ -57,6 +61,8 @@ impl OpenArchive {
         // The clock may have been set back while the server did not run.
         let seen_ms = Cell::new(until.time_ms.max(logged_ms));
         OpenArchive {
+            data_files: DataFiles::new(shipper.published.disks.clone()),
+            oldest_ms: Cell::new(0),
             location,
             shipper,
             settings,

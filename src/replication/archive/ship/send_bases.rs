@@ -4,6 +4,7 @@ use super::open_archive::OpenArchive;
 use super::shipper::{AFTER_FAILURE, ArchiveRequest, LINK_EVERY};
 use crate::archive::bases::{self, Base};
 use crate::archive::names::{self, PieceName};
+use crate::archive::salvaged;
 use crate::archive::status::Activity;
 use haypile_base::clock::now_ms;
 use std::collections::BTreeSet;
@@ -47,10 +48,10 @@ impl OpenArchive {
         let aborted = self.abort_uploads().await;
         self.is_uploading.set(false);
         self.is_ours().await?;
-        let (newest, days) = (self.shipper.status.lock().base_ms, self.shipper.days);
+        let (newest, oldest) = (self.shipper.status.lock().base_ms, self.oldest_ms.get());
         match has_failed {
             true => self.location.remove(bases::unfinished(&self.location).await?).await?,
-            false => bases::clean_up(&self.location, &self.shipper.node.id, now_ms(), days, newest).await?,
+            false => bases::clean_up(&self.location, &self.shipper.node.id, oldest, newest).await?,
         }
         aborted
     }
@@ -63,6 +64,7 @@ impl OpenArchive {
     async fn base_if_due(&self) -> Result<(), String> {
         let known = self.shipper.status.lock().base_ms;
         let last = if known == 0 { self.last_base().await? } else { Some(known) };
+        self.shipper.status.lock().base_ms = last.unwrap_or(0);
         let (log_bytes, base_bytes) = (self.log_bytes.get(), self.base_bytes.get());
         let is_old =
             |last| is_due(now_ms().saturating_sub(last), self.shipper.base_every, log_bytes, base_bytes);
@@ -70,8 +72,8 @@ impl OpenArchive {
             self.shipper.want_base()?;
         }
         let is_needed = self.shipper.needs_base();
-        if !is_needed && !last.is_some_and(is_old) {
-            self.shipper.status.lock().base_ms = last.unwrap_or(0);
+        let salvage = salvaged::read(&self.shipper.data_dir)?;
+        if !is_needed && salvage.is_none() && !last.is_some_and(is_old) {
             return Ok(());
         }
         self.is_ours().await?;
@@ -102,7 +104,7 @@ impl OpenArchive {
         self.base_bytes.set(base.backup.bytes());
         self.log_bytes.update(|bytes| bytes - log_bytes);
         tracing::info!(place = %self.location, "the archive has a new base");
-        Ok(())
+        salvage.map_or(Ok(()), |mark| salvaged::unmark(&self.shipper.data_dir, mark))
     }
 
     /// Makes a base of the backup in `dir`.
@@ -116,7 +118,20 @@ impl OpenArchive {
             self.begun.set(self.begun.get() + 1);
         }
         self.is_uploading.set(true);
-        bases::send(&self.location, dir, outdated).await
+        let oldest_ms = match self.shipper.days {
+            0 => 0,
+            days => now_ms().saturating_sub(u64::from(days) * 24 * 3_600_000),
+        };
+        // A file in a directory may have decayed since it was verified, and a base that expires now may be the last one
+        // without it.
+        if !self.location.is_bucket()
+            && bases::times(&self.location).await?.get(1).is_some_and(|second| *second <= oldest_ms)
+        {
+            self.data_files.trust_only(&[]);
+        }
+        let base = bases::send(&self.location, dir, outdated, &self.data_files).await?;
+        self.oldest_ms.set(oldest_ms);
+        Ok(base)
     }
 
     /// The moment of the last base, if the log can go on from it.

@@ -3,6 +3,8 @@
 
 use crate::archive::bases;
 use crate::archive::links::Links;
+use crate::archive::scratch::remove_abandoned;
+use crate::archive::shard_copy::HEALING;
 use crate::archive::status::ArchiveStatus;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
@@ -65,7 +67,7 @@ impl Shipper {
         Ok(bytes)
     }
 
-    /// Removes the backups that were made to become bases.
+    /// Removes the backups that were made to become bases, and the copy of a shard that a crash has left.
     pub(super) fn tidy(&self) -> Result<(), String> {
         let (staging, sending) = (bases::staging(&self.data_dir), bases::sending(&self.data_dir));
         // Earlier versions made them a level higher, where an operator may keep backups by now.
@@ -78,6 +80,9 @@ impl Shipper {
         own_files::empty(&sending, &is_own).map_err(|error| format!("{}: {error}", sending.display()))?;
         for dir in self.published.disks.places().into_iter().map(|disk| disk.join(bases::BASE_ON_DISK)) {
             own_files::remove(&dir, &is_of_shard).map_err(|error| format!("{}: {error}", dir.display()))?;
+        }
+        for dir in self.published.disks.places().iter().map(|disk| bases::staging(disk)) {
+            remove_abandoned(&dir, HEALING).map_err(|error| format!("{}: {error}", dir.display()))?;
         }
         Ok(())
     }

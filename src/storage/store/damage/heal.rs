@@ -30,7 +30,7 @@ pub struct EntryRange {
 }
 
 impl EntryRange {
-    fn bounds(&self, generation: Generation) -> (Vec<u8>, Vec<u8>) {
+    pub(in crate::store) fn bounds(&self, generation: Generation) -> (Vec<u8>, Vec<u8>) {
         let key = |rest: &Vec<u8>| [&prefix(generation)[..], rest].concat();
         (key(&self.from), self.to.as_ref().map_or_else(|| prefix(generation.next()).to_vec(), key))
     }

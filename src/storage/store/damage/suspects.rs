@@ -40,6 +40,13 @@ pub(super) fn add(dir: &str, number: u64) {
     all.insert((dir.to_owned(), number));
 }
 
+/// Has the store in `home` verify its file with the same name as `copy`.
+pub fn suspect_file(home: &Path, copy: &Path) {
+    if let Some(number) = copy.file_stem().and_then(|stem| stem.to_str()?.parse().ok()) {
+        add(&home.to_string_lossy(), number);
+    }
+}
+
 /// Whether a file at or below this directory waits to be verified.
 pub fn has_suspects(dir: &Path) -> bool {
     all().iter().any(|(text, _)| text.contains(&*dir.to_string_lossy()))
