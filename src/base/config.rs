@@ -120,6 +120,7 @@ pub struct Config {
     pub memory_budget: u64,
     pub data_dir: PathBuf,
     pub data_dirs: DataDirs,
+    pub disk_timeout_s: u32,
     /// 0: as the directory has, or one for each core in a new one.
     pub shards: u16,
     pub appendfsync: Fsync,

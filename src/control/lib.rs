@@ -162,3 +162,4 @@ mod slots;
 pub mod thread;
 
 pub use cluster::recall_shared_state;
+pub use cluster::state_file::slots_without_other_copy;

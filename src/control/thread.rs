@@ -72,6 +72,12 @@ impl Replicator {
         let common = Common { published, stable_lsns, shared, status };
         let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
         loaded.wait();
-        runtime.block_on(serve::run(hub, bell, archive))
+        let disks = hub.cores.published.disks.clone();
+        let served = runtime.block_on(serve::run(hub, bell, archive));
+        if disks.all().iter().any(|disk| disk.failure.is_some()) {
+            // A job on a disk that hangs never ends.
+            runtime.shutdown_background();
+        }
+        served
     }
 }

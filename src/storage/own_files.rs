@@ -34,11 +34,11 @@ pub fn is_number(text: &str, digits: usize) -> bool {
 pub fn is_of_shard(path: &str) -> bool {
     // RocksDB makes a checkpoint in `db.tmp`.
     let is_known = match path.split('/').skip(1).collect::<Vec<_>>()[..] {
-        [""] | ["log" | "moving", ""] | ["db", "copies", _] => true,
+        [""] | ["log" | "log.new" | "moving", ""] | ["db", "copies", _] => true,
         ["db", "repaired" | "repairing" | "repairing.tmp", name]
         | ["db" | "db.tmp", name]
         | ["moving", "db" | "db.tmp", name] => name.is_empty() || is_of_store(name),
-        ["log", name] => {
+        ["log" | "log.new", name] => {
             is_segment(name) || name.strip_prefix("spare-").is_some_and(|rest| is_number(rest, 1))
         }
         _ => false,

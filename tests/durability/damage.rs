@@ -1,6 +1,8 @@
 //! Damaged files: a start is refused with the place of the damage, or cuts off what was never durable.
 //! Replicas copy what cannot be read.
 
+mod logs;
+
 use haypile_tests::args;
 use haypile_tests::harness::{Options, Server, Value, installed};
 use haypile_tests::nodes::{assert_same, eventually, pk, replicate};

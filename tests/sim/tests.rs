@@ -75,6 +75,16 @@ fn no_later_sync_writes_what_a_failed_one_has_not() {
 }
 
 #[test]
+fn only_what_is_synced_is_damaged() {
+    let changed = |sync: &str, verb: &str| {
+        let write = format!("printf %9000s > good; on 1 'printf %9000s > file; {sync}'");
+        format!("{write}; order {verb} 1 $PWD/file 5000; cmp -l good file | wc -l")
+    };
+    let all = [changed("sync file", "flip"), changed("sync file", "zero"), changed(":", "zero")];
+    assert_outcomes(&all.join("; "), &["1\n4096\n0"]);
+}
+
+#[test]
 fn a_full_disk_has_room_again_when_a_file_is_removed() {
     let write = "head -c 8192 /dev/zero > new; wc -c < new";
     assert_outcomes(

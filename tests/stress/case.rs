@@ -67,6 +67,8 @@ pub enum Fault {
     Start(usize),
     /// It is killed, and loses its data directory.
     Wipe(usize),
+    /// One of its files with this extension is damaged, at a place that the number chooses.
+    Damage(usize, String, u64),
     /// Both are killed, and get each other's address.
     Swap(usize, usize),
     /// An order to the simulator. The first node is on machine 1.
@@ -133,6 +135,9 @@ impl Display for Event {
             Event::Fault(Fault::Start(node)) => write!(out, "start {node}"),
             Event::Fault(Fault::Without(node)) => write!(out, "without {node}"),
             Event::Fault(Fault::Wipe(node)) => write!(out, "wipe {node}"),
+            Event::Fault(Fault::Damage(node, extension, seed)) => {
+                write!(out, "damage {node} {extension} {seed}")
+            }
             Event::Fault(Fault::Swap(one, other)) => write!(out, "swap {one} {other}"),
             Event::Fault(Fault::Order(order)) => write!(out, "order {order}"),
             Event::Fault(Fault::Tool(words)) => write!(out, "tool {words}"),
@@ -163,6 +168,9 @@ fn event(words: &[&str]) -> Option<Event> {
         ["start", node] => Fault::Start(node.parse().ok()?),
         ["without", node] => Fault::Without(node.parse().ok()?),
         ["wipe", node] => Fault::Wipe(node.parse().ok()?),
+        ["damage", node, extension @ ("sst" | "log"), seed] => {
+            Fault::Damage(node.parse().ok()?, (*extension).into(), seed.parse().ok()?)
+        }
         ["swap", one, other] => Fault::Swap(one.parse().ok()?, other.parse().ok()?),
         ["order", words @ ..] => Fault::Order(words.join(" ")),
         ["tool", words @ ..] => Fault::Tool(words.join(" ")),

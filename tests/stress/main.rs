@@ -5,6 +5,7 @@ mod bank;
 mod case;
 mod clients;
 mod copies;
+mod damage;
 mod history;
 mod machines;
 mod model;
@@ -127,7 +128,8 @@ fn fresh_seeds() {
         );
     }
     let is_simulated = variable("HAYPILE_SIMULATED").is_some();
-    let first = number("HAYPILE_SEED").unwrap_or_else(|| rand::random::<u32>().into());
+    let first =
+        number("HAYPILE_SEED").unwrap_or_else(|| plan::DAMAGE_FROM + u64::from(rand::random::<u32>()));
     let lasts = Duration::from_secs(number("HAYPILE_SECONDS").unwrap_or(600));
     let shrinking = Duration::from_secs(number("HAYPILE_SHRINK_SECONDS").unwrap_or(120));
     let most_failures = number("HAYPILE_FAILURES").unwrap_or(20) as usize;

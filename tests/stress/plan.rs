@@ -11,6 +11,8 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use std::process::Command;
 
+/// Lower seeds damage no files.
+pub const DAMAGE_FROM: u64 = 10_000_000_000;
 const EVENTS: usize = 1_500;
 const SLOTS: u16 = 1024;
 const FAST_PATHS: [&str; 6] =
@@ -118,9 +120,33 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     if setup == Model {
         add_commands(&mut case, Generator::new(rng))
     } else {
-        add_episodes(&mut case, &mut rng)
+        add_episodes(&mut case, &mut rng);
+        let can_heal = matches!(setup, Replicas | Cluster) && !case.has("earlier-version");
+        if seed >= DAMAGE_FROM && can_heal && rng.random_bool(0.5) {
+            add_damage(&mut case, &mut rng);
+        }
     }
     case
+}
+
+/// Damages a file in each episode. Often its node crashes before it has noticed.
+fn add_damage(case: &mut Case, rng: &mut StdRng) {
+    case.settings.push("damage".into());
+    let events = std::mem::take(&mut case.events);
+    for episode in events.split_inclusive(|event| matches!(event, Event::Fault(Fault::Compare))) {
+        let (nodes, extension) = (case.nodes.len(), *["sst", "log"].choose(rng).unwrap());
+        let node = rng.random_range(0..nodes);
+        let mut faults =
+            vec![Fault::Wait(300), Fault::Damage(node, extension.into(), rng.random_range(0..1000))];
+        if let Some(kind) = ["kill", "power-cut"].get(rng.random_range(0..3)) {
+            faults.extend(faults_of(kind, node, nodes, rng));
+        }
+        let is_outage = episode.iter().any(|event| matches!(event, Event::Fault(Fault::Without(_))));
+        let faults: Vec<Event> = faults.into_iter().filter(|_| !is_outage).map(Event::Fault).collect();
+        let (before, after) =
+            episode.split_at(if rng.random() { 0 } else { rng.random_range(0..episode.len()) });
+        case.events.extend([before, &faults, after].concat());
+    }
 }
 
 /// A cluster in which money moves between nodes, through `count` faults.

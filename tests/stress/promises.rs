@@ -15,6 +15,8 @@ pub struct Troubles {
     /// Those that every fault has hit.
     pub always_hit: BTreeSet<usize>,
     pub has_wiped: bool,
+    /// The node that has a damaged file.
+    pub damaged: Option<usize>,
     /// The primary of `Setup::Replicas` at the beginning.
     pub first_primary: usize,
     /// A replica was told to drop its data.
@@ -41,6 +43,7 @@ impl Troubles {
             nodes,
             always_hit: (0..MACHINES).collect(),
             has_wiped: false,
+            damaged: None,
             first_primary,
             has_full_sync: false,
         }
@@ -50,6 +53,10 @@ impl Troubles {
     pub fn note(&mut self, nodes: &[usize]) {
         self.nodes.extend(nodes);
         self.always_hit.retain(|node| nodes.contains(node));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
     }
 
     /// The nodes that may have lost their power.

@@ -5,6 +5,7 @@ use crate::bank;
 use crate::case::{Case, Event, Fault, Setup};
 use crate::clients::Clients;
 use crate::copies::{self, Moment, assert_same, lasting};
+use crate::damage;
 use crate::history::{Episode, Operation};
 use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
@@ -114,6 +115,7 @@ impl World for Service {
                 self.nodes[node].end();
                 self.nodes[node].begin_restart();
             }
+            Fault::Damage(node, ref extension, seed) => self.damage(node, extension, seed),
             Fault::Wipe(node) => self.wipe(node),
             Fault::Swap(one, other) if one != other && self.swapped.is_none() => {
                 self.swap(one, other);
@@ -255,8 +257,9 @@ impl Service {
     fn order(&mut self, text: &str) {
         let words: Vec<&str> = text.split(' ').collect();
         // Codis cannot know which of two nodes has a key if one of them forgets that it has moved.
-        let cannot_lose_power =
-            self.troubles.has_wiped || self.case.setup == Setup::Codis && !self.case.has("always");
+        let cannot_lose_power = self.troubles.has_wiped
+            || self.troubles.damaged.is_some_and(|node| words[1] != (node + 1).to_string())
+            || self.case.setup == Setup::Codis && !self.case.has("always");
         if words.contains(&"power-cut") && cannot_lose_power {
             return;
         }
@@ -270,8 +273,8 @@ impl Service {
         }
     }
 
-    /// Only one copy may be lost at a time.
-    fn wipe(&mut self, node: usize) {
+    /// Whether the other nodes have all that this one has promised to keep. Only one copy may be lost at a time.
+    fn is_spare(&self, node: usize) -> bool {
         let is_spare = match self.case.setup {
             Setup::Cluster => promises::copies(&self.case) == 3 && self.swapped.is_none(),
             _ => {
@@ -279,11 +282,28 @@ impl Service {
                     && ![self.primary, self.troubles.first_primary].contains(&node)
             }
         };
-        if is_spare
+        is_spare
             && !self.troubles.has_wiped
+            && self.troubles.damaged.is_none()
             && self.troubles.without_power().is_empty()
-            && !self.case.has("archive")
-        {
+    }
+
+    /// Damage may lose no write, and must heal without an operator. So a node whose copy the others cannot do without gets
+    /// the time to heal before the next fault, and the data files of a node alone are spared.
+    fn damage(&mut self, node: usize, extension: &str, seed: u64) {
+        let is_calm =
+            self.troubles.is_empty() && self.jobs.is_empty() && self.primary == self.troubles.first_primary;
+        if self.is_spare(node) {
+            (self.troubles.damaged, self.troubles.has_full_sync) = (Some(node), true);
+            damage::strike(self.trouble(node), extension, seed);
+        } else if is_calm && (extension == "log" || self.nodes.len() > 1) {
+            damage::strike(self.trouble(node), extension, seed);
+            recovers("damage heals", || damage::scrub(&self.nodes[node]));
+        }
+    }
+
+    fn wipe(&mut self, node: usize) {
+        if self.is_spare(node) && !self.case.has("archive") {
             (self.troubles.has_wiped, self.troubles.has_full_sync) = (true, true);
             // Nothing that its old disk has not synced may come back later.
             crate::machines::order(&format!("power-cut {}", node + 1));
@@ -376,6 +396,9 @@ impl Service {
             sleep(Duration::from_millis(50));
         }
         self.jobs.clear();
+        if let Some(node) = self.troubles.damaged {
+            recovers("damage heals", || damage::scrub(&self.nodes[node]));
+        }
     }
 
     fn await_transfers(&mut self) {

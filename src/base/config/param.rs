@@ -288,6 +288,8 @@ pub static PARAMS: &[Param] = &[
         "One directory for each disk, separated by spaces. The data is spread over them by their size. A new \
          one is filled and one that is left out is emptied, while clients work. Empty keeps the disks as they \
          are."),
+    row!(Storage, disk_timeout_s, "disk-timeout", [], Live, integer(0, 86_400),
+        "A disk of `data-dirs` has failed if a write to it takes more than so many seconds. 0 means never."),
     row!(Storage, shards, "shards", [], AtStart, integer(0, limits::SHARDS_MAX as i64),
         "The number of storage partitions. If the data directory has fewer, empty ones are added. 0 keeps \
          the number in the directory, or creates one for each core."),
@@ -538,6 +540,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     memory_budget: 0,
     data_dir: "./haypile-data".into(),
     data_dirs: super::DataDirs::default(),
+    disk_timeout_s: 120,
     shards: 0,
     appendfsync: Fsync::Everysec,
     max_disk_bytes: 0,

@@ -37,7 +37,7 @@ mod registry;
 mod shard_balance;
 mod shared;
 mod shutdown;
-mod state_file;
+pub(crate) mod state_file;
 
 use crate::common::cores::Cores;
 use crate::primary::replica_list;

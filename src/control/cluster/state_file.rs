@@ -1,7 +1,7 @@
 //! The file `cluster.json`: the cluster state that a node must remember across restarts. The data directory's
 //! `FORMAT.md` describes it.
 
-use haypile_base::slot::set::{SlotSet, TableSlots};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::map::{Map, all_as_text, as_text};
@@ -86,6 +86,13 @@ pub fn binds(data_dir: &Path, promise: &VoteRequest) -> bool {
     let is_void = |map: Map| map.epoch() > promise.epoch;
     read(&path(data_dir))
         .map_or(true, |stored| stored.promises.contains(promise) || stored.map.is_some_and(is_void))
+}
+
+/// The slots of which, by its last map, only the node with this id has a copy. None if it has no map.
+pub fn slots_without_other_copy(data_dir: &Path, id: &str) -> Result<Option<TableSlots>, String> {
+    let Some(map) = read(&path(data_dir))?.map else { return Ok(None) };
+    let alone = map.groups().filter(|(group, _)| group.members == [id]);
+    Ok(Some(set::of(alone.flat_map(|(group, slots)| slots.iter().map(|slot| (group.table, *slot))))))
 }
 
 /// The file is on disk when this returns.

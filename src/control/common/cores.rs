@@ -22,7 +22,7 @@ use haypile_frontend::conn::shared::Shared;
 use haypile_io::runtime::doorbell::Doorbell;
 use haypile_io::runtime::lanes::Lanes;
 use haypile_replication::protocol::status::SharedStatus;
-use haypile_storage::binlog::{LogError, Lsn};
+use haypile_storage::binlog::{LogError, Lsn, segment};
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +81,8 @@ pub struct Cores {
     /// Tasks that wait for latches, by the number of their multi-shard transaction.
     latching: RefCell<FxHashMap<u64, oneshot::Sender<()>>>,
     next_ticket: Cell<u64>,
+    /// The first LSN of the newest log segment of each shard that was counted as damaged.
+    damaged_segments: RefCell<BTreeMap<ShardId, u64>>,
     /// The cores that have not confirmed the last assignment or placement yet.
     broadcast: RefCell<Option<Broadcast>>,
     /// How many tasks currently hold the writes of clients.
@@ -127,6 +129,7 @@ impl Cores {
             routes: RefCell::default(),
             requests: RefCell::default(),
             latching: RefCell::default(),
+            damaged_segments: RefCell::default(),
             next_ticket: Cell::new(1),
             broadcast: RefCell::default(),
             write_holders: Cell::default(),
@@ -277,10 +280,17 @@ impl Cores {
 
     /// Starts a new segment because the log could not be read for a replica or for a move of slots. The
     /// reader gets a copy next time, and the records after that copy must not be in the damaged segment,
-    /// since a segment is read from its beginning.
+    /// since a segment is read from its beginning. The damaged one is retired once it is flushed.
     pub fn leave_segment(&self, shard: ShardId, error: &LogError) {
         tracing::error!(shard = shard.0, %error, "a log cannot be read to its end");
         self.ask(0, shard, Replicate::BeginSegment);
+        if let Some(Lsn(first)) = error.unreadable().and_then(segment::first_of) {
+            let mut damaged = self.damaged_segments.borrow_mut();
+            let newest = damaged.entry(shard).or_default();
+            self.published.damage.lock().damaged_files += u64::from(first > *newest);
+            *newest = first.max(*newest);
+            self.shards().for_each(|each| self.ask(0, each, Replicate::RetireSegment { shard, first }));
+        }
     }
 
     /// Whether a log is not stable up to this LSN, and still can be.

@@ -12,6 +12,7 @@ mod command;
 mod contain;
 mod fetch;
 mod heal;
+mod logs;
 mod pace;
 mod salvage;
 mod scrub;

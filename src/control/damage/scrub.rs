@@ -2,7 +2,7 @@
 //! compacted before its turn has been read by that compaction.
 
 use super::shard::{self, on_store};
-use super::{contain, pace};
+use super::{contain, logs, pace};
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::hub::Hub;
@@ -102,7 +102,8 @@ async fn scrub(hub: &Hub, saved: &mut Saved) -> Result<(), String> {
     let (cores, report) = (&hub.cores, &hub.cores.published.damage);
     let mut all = Vec::new();
     for shard in shard::working(cores) {
-        all.extend(list(cores, shard).await?.into_iter().map(|(number, file)| ((shard.0, number), file)));
+        let files = list(cores, shard).await?.into_iter().chain(logs::list(cores, shard).await?);
+        all.extend(files.map(|(number, file)| ((shard.0, number), file)));
     }
     let bytes = |files: &[(_, (PathBuf, u64))]| files.iter().map(|(_, (_, bytes))| bytes).sum::<u64>();
     let (done, left) = all.split_at(all.partition_point(|(file, _)| Some(*file) < saved.next));
@@ -135,6 +136,9 @@ async fn scrub(hub: &Hub, saved: &mut Saved) -> Result<(), String> {
 
 async fn verify(hub: &Hub, shard: ShardId, number: u64, mut path: PathBuf) -> Result<(), String> {
     let cores = &hub.cores;
+    if number >= logs::FIRST_NUMBER {
+        return logs::verify(cores, shard, number).await;
+    }
     while !cores.published.disks.has_failed(shard) {
         let file = path.clone();
         match pace::run(cores, move |pace| verify_file(&file, pace)).await? {

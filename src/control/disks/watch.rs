@@ -7,30 +7,43 @@ use haypile_base::slot::ShardId;
 use haypile_base::util::exit;
 use haypile_storage::disks::{DataDisk, Disks, Space, probe};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// Other shards may wait this long for one that has failed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
+/// A probe that has not returned.
+struct Probe {
+    job: JoinHandle<()>,
+    /// Rounds are counted instead of time, so that a process or a machine that was suspended does not blame its disks.
+    rounds: u32,
+}
+
 /// Runs until the process ends.
 pub async fn run(hub: Rc<Hub>) {
     let disks = &hub.cores.published.disks;
     // By the disk's id. A disk that hangs takes one thread, and does not keep the others from being probed.
-    let mut probes: BTreeMap<String, JoinHandle<()>> = BTreeMap::new();
+    let mut probes: BTreeMap<String, Probe> = BTreeMap::new();
     let (mut next_probe, mut given_up) = (Instant::now(), 0);
     loop {
         if disks.are_listed() && Instant::now() >= next_probe {
             next_probe = Instant::now() + PROBE_EVERY;
-            probes.retain(|_, probe| !probe.is_finished());
+            probes.retain(|_, probe| !probe.job.is_finished());
             for disk in disks.all().into_iter().filter(|disk| disk.failure.is_none()) {
-                let disks = disks.clone();
-                probes
-                    .entry(disk.id.clone())
-                    .or_insert_with(|| spawn_blocking(move || examine(&disks, &disk)));
+                let probe = probes.entry(disk.id.clone()).or_insert_with(|| {
+                    let (disks, disk) = (disks.clone(), disk.clone());
+                    Probe { job: spawn_blocking(move || examine(&disks, &disk)), rounds: 0 }
+                });
+                if is_overdue(&hub, probe.rounds) {
+                    fail(disks, &disk, &format!("a write to it has not ended in {} seconds", probe.rounds));
+                    tokio::task::spawn_local(end_if_stuck(hub.clone()));
+                }
+                probe.rounds += 1;
             }
         }
         let failed = disks.failed_shards();
@@ -45,8 +58,28 @@ pub async fn run(hub: Rc<Hub>) {
 fn examine(disks: &Disks, disk: &DataDisk) {
     match probe(&disk.path) {
         Ok(()) => Space::of(&disk.path).into_iter().for_each(|space| disks.note_space(&disk.id, space)),
-        Err(why) if disks.fail(&disk.path, &why) => {}
-        Err(why) => end(&format!("the last disk, {}, has failed: {why}", disk.path.display())),
+        Err(why) => fail(disks, disk, &why),
+    }
+}
+
+fn fail(disks: &Disks, disk: &DataDisk, why: &str) {
+    if !disks.fail(&disk.path, why) {
+        end(&format!("the last disk, {}, has failed: {why}", disk.path.display()));
+    }
+}
+
+fn is_overdue(hub: &Hub, rounds: u32) -> bool {
+    (1..rounds).contains(&hub.cores.config().disk_timeout_s)
+}
+
+/// A core that waits for a disk that hangs cannot serve its other shards either.
+async fn end_if_stuck(hub: Rc<Hub>) {
+    let (mut synced, mut rounds) = (pin!(hub.cores.sync_logs()), 0);
+    while timeout(PROBE_EVERY, &mut synced).await.is_err() {
+        rounds += 1;
+        if is_overdue(&hub, rounds) {
+            end("a disk that hangs holds up the shards of the other disks");
+        }
     }
 }
 

@@ -31,6 +31,11 @@ pub fn recall(data_dir: &Path, published: &Published, is_sharded: bool) -> io::R
     Ok(())
 }
 
+/// Before `recall`: the node has lost records of what it replicates, which are these slots.
+pub fn note(data_dir: &Path, slots: Option<&TableSlots>) -> io::Result<()> {
+    atomic_file::replace(&data_dir.join(NAME), slots.map(set::shown_all).unwrap_or_default().as_bytes())
+}
+
 /// Keeps the file and `Published::incomplete` equal.
 pub struct IncompleteFile {
     data_dir: PathBuf,

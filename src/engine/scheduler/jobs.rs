@@ -163,6 +163,14 @@ impl Jobs {
         reads.push_back(Box::new(job));
     }
 
+    /// Called for a shard whose disk has failed. If that hangs, the shard's jobs keep their threads for ever.
+    pub(super) fn replace_threads(&self) {
+        let mut pools = self.pools.background.iter().chain([&self.pools.pool]);
+        if let Err(error) = pools.try_for_each(PoolHandle::add_thread) {
+            tracing::warn!(%error, "no new threads: a disk that hangs may hold up the others");
+        }
+    }
+
     /// The core's disk ring, if it has capacity for one more read.
     pub fn disk_ring(&mut self) -> Option<&mut DiskRing<TaskRead>> {
         self.pools.disk_ring.as_mut().filter(|ring| ring.has_capacity())

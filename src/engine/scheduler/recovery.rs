@@ -7,6 +7,7 @@
 mod cuts;
 mod files;
 mod replicated;
+pub mod salvage;
 
 pub use cuts::{cut_on_disks, cut_what_depends_on_lost};
 
@@ -218,7 +219,7 @@ fn flush_bytes(budget: &MemoryBudget) -> u64 {
 fn resolve_transactions(plans: &mut [ShardPlan], disks: Option<&Disks>) -> Result<(), Fault> {
     let logs: Vec<LogTransactions> = plans.iter().map(transactions_of).collect::<Result<_, _>>()?;
     let ends = disks.map_or_else(|| cut_what_depends_on_lost(&logs), |disks| cut_on_disks(&logs, disks));
-    if let Some(disks) = disks.filter(|disks| !disks.failed_before_start().is_empty()) {
+    if let Some(disks) = disks.filter(|disks| disks.is_unsettled()) {
         disks
             .settle(ends.iter().map(|end| end.0))
             .map_err(|why| Fault::new("noting a disk's failure", why))?;

@@ -4,6 +4,7 @@
 //! Requests of the replication thread are handled in order, when the shard accepts writes. A record that does not
 //! continue its slot's history is refused. This module knows nothing of sockets or other nodes.
 
+mod damaged_log;
 pub(super) mod failed;
 mod shares;
 
@@ -51,22 +52,6 @@ pub struct ShardReplication {
     snapshots_after_flush: Vec<(LinkId, Lsn)>,
     /// The last record of each stream that this turn has logged. One response covers all records before it.
     appended: Vec<Appended>,
-}
-
-/// Begins a new log segment after a damaged one.
-fn leave_segment(local: &mut LocalShard, now_ms: u64) {
-    // The space left in this segment is for deletions. A reader that cannot read it will ask again.
-    if local.shard.log_full() {
-        return;
-    }
-    let log = &mut local.shard.log;
-    local.upkeep.sealing.leave_log(log.written_or_pending());
-    log.begin_segment();
-    // The archive waits for the new segment, and the next write may be long in coming. This frame is not a record.
-    if log.has_capacity() {
-        let group = log.begin_group(now_ms, &[]);
-        log.abandon_group(group);
-    }
 }
 
 /// Files that are deleted when this is dropped.
@@ -167,7 +152,10 @@ impl ShardReplication {
             Replicate::HoldLog { from, room: extra_bytes } => {
                 local.shard.log.hold_for_readers(from.map(Lsn), extra_bytes)
             }
-            Replicate::BeginSegment => leave_segment(local, context.clock.now_ms()),
+            Replicate::BeginSegment => damaged_log::leave_segment(local, context.clock.now_ms()),
+            Replicate::RetireSegment { shard, first } => {
+                damaged_log::retire_segment(local, shard, Lsn(first))
+            }
             Replicate::KeepFiles(keep) => {
                 let is_settled = local.upkeep.sealing.keep_files(keep);
                 let files = is_settled.then(|| LiveFiles::of(local.shard.data.store.reader()));
@@ -362,6 +350,7 @@ impl ShardReplication {
             }
             Replicate::HoldLog { .. }
             | Replicate::BeginSegment
+            | Replicate::RetireSegment { .. }
             | Replicate::KeepFiles(_)
             | Replicate::Relocate(_)
             | Replicate::Repair(_)

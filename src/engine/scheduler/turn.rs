@@ -94,6 +94,7 @@ impl Owner {
         for local in self.local.iter_mut() {
             if failed.contains(&local.shard.id) && !local.shard.has_failed() {
                 local.shard.fail();
+                self.context.jobs.replace_threads();
                 local.shard.data.waiters.wake_all();
                 // The replies of async tables count on the turn's records being written.
                 let (level, context) = (self.context.setting.consensus_level, &mut self.context);

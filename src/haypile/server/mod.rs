@@ -5,6 +5,7 @@
 
 pub mod alone;
 mod backend;
+pub(crate) mod damaged_logs;
 mod databases;
 pub mod datadir;
 mod disk_bound;

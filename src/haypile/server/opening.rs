@@ -1,8 +1,8 @@
 //! Opens what a node keeps on disk at its start: the data directory, its other disks, and the shards.
 
 use super::datadir::{DataDir, Wanted};
-use super::placing;
 use super::pools::compaction_threads;
+use super::{damaged_logs, placing};
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
@@ -71,7 +71,10 @@ pub fn open_shards(
         config,
         placement: &data.placement,
     };
-    let plans = recovery::recover_disks(&opening, &data.disks)?;
+    damaged_logs::finish_replacing(data)?;
+    let recover = || recovery::recover_disks(&opening, &data.disks);
+    let plans =
+        recover().or_else(|fault| damaged_logs::replace(config, data, fault).and_then(|()| recover()))?;
     Ok((memory, plans))
 }
 

@@ -194,7 +194,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
         [doorbells, vec![replication]].concat(),
     )?;
     log_ready(&common);
-    await_end(started.threads, pools, replication_thread)?;
+    await_end(&common, started.threads, pools, replication_thread)?;
     archive.map_or(Ok(()), Shipping::end)?;
     forget_replicas(&common);
     tracing::info!("stopped");
@@ -271,11 +271,19 @@ fn log_ready(common: &Common) {
     );
 }
 
-fn await_end(cores: Vec<JoinHandle<()>>, pools: Pools, replication: JoinHandle<()>) -> Result<(), Fault> {
+fn await_end(
+    common: &Common,
+    cores: Vec<JoinHandle<()>>,
+    pools: Pools,
+    replication: JoinHandle<()>,
+) -> Result<(), Fault> {
     for thread in cores {
         thread.join().map_err(|_| Fault::new("a core", "panicked"))?;
     }
-    pools.join();
+    // A job on a disk that hangs never ends.
+    if common.data.disks.failed_count() == 0 {
+        pools.join();
+    }
     replication.join().map_err(|_| Fault::new("the replication thread", "panicked"))
 }
 

@@ -49,6 +49,26 @@ struct Waiting<R> {
     waking: bool,
     /// The pool and the handles that may still submit jobs.
     open: usize,
+    setup: ThreadSetup,
+}
+
+#[derive(Clone, Default)]
+struct ThreadSetup {
+    name: String,
+    cpus: Option<Vec<usize>>,
+    nice: i32,
+}
+
+impl ThreadSetup {
+    fn spawn<R: Send + 'static>(self, number: usize, queue: Arc<Queue<R>>) -> io::Result<JoinHandle<()>> {
+        thread::Builder::new().name(format!("{}-{number}", self.name)).spawn(move || {
+            if let Some(cpus) = self.cpus {
+                pin_current_thread(&cpus).expect("the CPUs given to a pool exist and are allowed");
+            }
+            give_way(self.nice);
+            queue.work();
+        })
+    }
 }
 
 impl<R> Waiting<R> {
@@ -163,18 +183,10 @@ impl<R: Send + 'static> Pool<R> {
         assert!(threads > 0, "a pool without threads would never answer");
         let queue = queue(threads);
         let entrance = Entrance::new(&queue);
-        let threads = (0..threads)
-            .map(|n| {
-                let (queue, cpus) = (queue.clone(), cpus.clone());
-                thread::Builder::new().name(format!("{name}-{n}")).spawn(move || {
-                    if let Some(cpus) = cpus {
-                        pin_current_thread(&cpus).expect("the CPUs given to a pool exist and are allowed");
-                    }
-                    give_way(nice);
-                    queue.work();
-                })
-            })
-            .collect::<io::Result<_>>()?;
+        let setup = ThreadSetup { name: name.into(), cpus, nice };
+        queue.lock().setup = setup.clone();
+        let threads =
+            (0..threads).map(|n| setup.clone().spawn(n, queue.clone())).collect::<io::Result<_>>()?;
         Ok(Pool { entrance, threads, unclaimed: queue_max })
     }
 
@@ -204,10 +216,22 @@ fn queue<R>(threads: usize) -> Arc<Queue<R>> {
         idle: Vec::with_capacity(threads),
         waking: false,
         open: 0,
+        setup: ThreadSetup::default(),
     })))
 }
 
 impl<R: Send + 'static> PoolHandle<R> {
+    /// Starts a thread in place of one that may never return from its job. `Pool::join` does not wait for the new one.
+    pub fn add_thread(&self) -> io::Result<()> {
+        let queue = &self.entrance.0;
+        let setup = {
+            let mut waiting = queue.lock();
+            waiting.long_running_max += 1;
+            waiting.setup.clone()
+        };
+        setup.spawn(0, queue.clone()).map(drop)
+    }
+
     fn new(queue: &Arc<Queue<R>>, doorbell: Doorbell, in_flight_max: usize) -> PoolHandle<R> {
         let (done, results) = bounded(in_flight_max);
         let client = Arc::new(Client { done, doorbell });

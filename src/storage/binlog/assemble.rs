@@ -52,6 +52,11 @@ impl Assembler {
         }
     }
 
+    /// Frames are missing, which any open group may lack. Returns whether there was one.
+    pub fn abandon_groups(&mut self) -> bool {
+        !std::mem::take(&mut self.open).is_empty()
+    }
+
     /// Takes the next frame. Returns whether it completes a record; the error says what is inconsistent.
     pub fn feed(&mut self, frame: Frame<'_>) -> Result<bool, String> {
         let lsn = frame.header.lsn;

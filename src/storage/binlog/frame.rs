@@ -118,6 +118,15 @@ pub(crate) fn checksum(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// The seed with which the check of this frame header is right. A CRC can be run backwards.
+pub(crate) fn seed_of(header: &[u8; HEADER_BYTES]) -> u32 {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let [checked @ .., a, b, c, d] = *header;
+    let bit_back = |sum: u32, _| if sum >> 31 == 1 { (sum ^ POLYNOMIAL) << 1 | 1 } else { sum << 1 };
+    let byte_back = |sum, byte: &u8| (0..8).fold(sum, bit_back) ^ u32::from(*byte);
+    !checked.iter().rfold(!u32::from_le_bytes([a, b, c, d]), byte_back)
+}
+
 /// The size of a frame with these contents.
 pub(crate) fn frame_bytes(meta: &FrameMeta<'_>, position: GroupPosition, body_bytes: usize) -> usize {
     let txn = match meta.txn {

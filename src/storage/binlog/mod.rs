@@ -12,12 +12,14 @@ pub mod frame;
 pub mod growing;
 pub mod reader;
 pub mod recover;
+pub mod salvage;
 pub mod segment;
 #[doc(hidden)]
 pub mod sim;
 pub mod spare;
 #[cfg(test)]
 mod tests;
+mod verify;
 pub mod writer;
 
 pub use disk::{Disk, DiskFile, RealDisk};
@@ -27,6 +29,7 @@ pub use reader::{Reader, Segment, footers, segments};
 pub use recover::{Cut, Examined, Recovered, Replay, begin_anew, examine, open};
 pub use segment::FooterLine;
 pub use spare::{ReserveDone, ReserveJob, SyncDone, SyncJob};
+pub use verify::verify_segment;
 pub use writer::relocate::LogFiles;
 pub use writer::{Group, Retention, Writer, Written};
 

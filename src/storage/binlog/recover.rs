@@ -71,10 +71,10 @@ impl Examined {
 }
 
 /// A segment file and its header.
-struct Candidate {
-    first: Lsn,
-    path: PathBuf,
-    file: Arc<dyn DiskFile>,
+pub(super) struct Candidate {
+    pub first: Lsn,
+    pub path: PathBuf,
+    pub file: Arc<dyn DiskFile>,
     header: HeaderRead,
 }
 
@@ -87,8 +87,17 @@ impl Candidate {
         }
     }
 
+    /// A cursor at its first frame. None if neither that nor a copy of the header can be read.
+    pub fn cursor(&self) -> Result<Option<Cursor>, LogError> {
+        let (file, path) = (self.file.clone(), self.path.clone());
+        match self.any() {
+            Some(header) => Ok(Some(Cursor::new(file, path, header))),
+            None => Cursor::without_header(file, path, self.first),
+        }
+    }
+
     /// As `intact`, but one valid copy is enough.
-    fn any(&self) -> Option<&SegmentHeader> {
+    pub fn any(&self) -> Option<&SegmentHeader> {
         match &self.header {
             HeaderRead::Intact(header) | HeaderRead::Half(header) if header.first == self.first => {
                 Some(header)
@@ -182,10 +191,20 @@ pub fn examine(
 
 /// Begins a new log after this LSN, when all segments are lost. Records that only they held are given up.
 pub fn begin_anew(disk: Arc<dyn Disk>, options: LogOptions, behind: Lsn) -> Result<(), LogError> {
-    begin(disk, options, behind, Examined::of_nothing()).map(drop)
+    begin_behind(disk, options, behind, 0).map(drop)
 }
 
-fn candidates(disk: &dyn Disk, options: &LogOptions) -> Result<Vec<Candidate>, LogError> {
+/// Begins a log in an empty directory, after this LSN and this term.
+pub(super) fn begin_behind(
+    disk: Arc<dyn Disk>,
+    options: LogOptions,
+    behind: Lsn,
+    term_max: u64,
+) -> Result<Writer, LogError> {
+    begin(disk, options, behind, Examined { term_max, ..Examined::of_nothing() }).map(|begun| begun.writer)
+}
+
+pub(super) fn candidates(disk: &dyn Disk, options: &LogOptions) -> Result<Vec<Candidate>, LogError> {
     let candidate = |first: Lsn| {
         let path = segment_path(&options.dir, first);
         let file = disk.open(&path).map_err(io_error("opening", &path))?;
@@ -210,7 +229,7 @@ fn start(candidates: &[Candidate], after: Lsn) -> Result<Option<usize>, LogError
     let Some(first) = candidates.first() else { return Ok(None) };
     // The first segment of a log gets its name only after its header is durable, and so does one that replaces it, so
     // this cannot be a torn tail.
-    if first.any().is_none() {
+    if first.any().is_none() && holding(wanted).is_none_or(|at| at == 0) {
         let why = "the header of the oldest segment cannot be read".to_owned();
         return Err(LogError::Damage { path: first.path.clone(), offset: 0, why });
     }
@@ -344,7 +363,16 @@ fn read_segment(
                 }
             }
             Step::Footer { closed } => return Ok(Stop::Sealed { closed }),
-            Step::End => return Ok(Stop::NoMore),
+            Step::End => {
+                // Damage does no harm to records that are not replayed.
+                let needed = limit.map_or(after.next(), |limit| limit.min(after.next()));
+                if !(lsn < needed && cursor.skip_damage()? && cursor.next <= needed) {
+                    cursor.step_back(offset, lsn);
+                    return Ok(Stop::NoMore);
+                }
+                tracing::warn!(file = %cursor.path.display(), offset, "skipping damage in flushed records of a log");
+                records.abandon_groups();
+            }
         }
     }
 }
@@ -365,6 +393,11 @@ fn examine_rest(candidates: &[Candidate], end: &mut End) -> Result<(), LogError>
         }
         let Some(header) = candidate.any() else {
             end.broken = true;
+            // If one of its frames was durable, so was its header.
+            let remains = candidate.cursor()?.map(|mut cursor| cursor.remains()).transpose()?;
+            if let Some(remains) = remains.filter(|remains| remains.durable >= candidate.first) {
+                claim(remains.durable, &candidate.path, remains.offset);
+            }
             continue;
         };
         // Left over from an earlier cut: the process ended before it was removed.
@@ -426,7 +459,7 @@ fn previous_end(found: &Examined, kept: Option<&&Candidate>) -> Result<u64, LogE
 }
 
 /// Whether this segment begins a log whose earlier segments were all lost.
-fn is_anew(header: &SegmentHeader) -> bool {
+pub(super) fn is_anew(header: &SegmentHeader) -> bool {
     header.begun == Begun::Ahead && header.previous == 0
 }
 

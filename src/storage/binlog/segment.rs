@@ -169,14 +169,16 @@ pub fn segment_path(dir: &Path, first: Lsn) -> PathBuf {
     dir.join(format!("{:020}.log", first.0))
 }
 
+/// The LSN in the name of a segment.
+pub fn first_of(path: &Path) -> Option<Lsn> {
+    let digits = path.file_name()?.to_str()?.strip_suffix(".log").filter(|digits| digits.len() == 20)?;
+    digits.parse().ok().map(Lsn)
+}
+
 /// The segments of a directory, by the LSN in their names, ascending.
 pub fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Lsn>, LogError> {
     let names = disk.list(dir).map_err(io_error("listing", dir))?;
-    let first = |name: &String| {
-        let digits = name.strip_suffix(".log").filter(|digits| digits.len() == 20)?;
-        digits.parse().ok().map(Lsn)
-    };
-    let mut firsts: Vec<Lsn> = names.iter().filter_map(first).collect();
+    let mut firsts: Vec<Lsn> = names.iter().filter_map(|name| first_of(name.as_ref())).collect();
     firsts.sort_unstable();
     Ok(firsts)
 }
@@ -296,12 +298,30 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     pub fn new(file: Arc<dyn DiskFile>, path: PathBuf, header: &SegmentHeader) -> Cursor {
+        Cursor::at_start(file, path, Chain::new(header.id), header.first)
+    }
+
+    /// For a segment whose header cannot be read. None unless it begins with a valid frame that has the LSN `first`.
+    pub fn without_header(
+        file: Arc<dyn DiskFile>,
+        path: PathBuf,
+        first: Lsn,
+    ) -> Result<Option<Cursor>, LogError> {
+        let mut head = [0; FRAME_HEADER_BYTES];
+        file.read_at(HEADER_BYTES as u64, &mut head).map_err(read_error(&path))?;
+        let seed = frame::seed_of(&head);
+        let mut cursor = Cursor::at_start(file, path, Chain { seed, last: seed }, first);
+        let Some(header) = cursor.frame_header()? else { return Ok(None) };
+        Ok(frame::verify(cursor.peek(header.bytes)?, seed).map(|_| cursor))
+    }
+
+    fn at_start(file: Arc<dyn DiskFile>, path: PathBuf, chain: Chain, first: Lsn) -> Cursor {
         Cursor {
             file,
             path,
-            chain: Chain::new(header.id),
+            chain,
             offset: HEADER_BYTES as u64,
-            next: header.first,
+            next: first,
             buffer: Vec::new(),
             buffer_at: 0,
             ahead_bytes: READ_BYTES_FIRST,
@@ -310,13 +330,44 @@ impl Cursor {
 
     /// The next frame or footer. After `End` the cursor has not moved, and the same place may be tried again.
     pub fn step(&mut self) -> Result<Step<'_>, LogError> {
-        let (chain, next) = (self.chain, self.next);
-        let head = self.peek(FRAME_HEADER_BYTES)?;
-        if let Some(header) = frame::header(head, chain.seed).filter(|header| header.lsn == next) {
+        if let Some(header) = self.frame_header()? {
             return self.step_frame(header);
         }
-        let footer = self.footer()?.filter(|footer| footer.last.next() == next);
+        let footer = self.footer()?.filter(|footer| footer.last.next() == self.next);
         Ok(footer.map_or(Step::End, |footer| Step::Footer { closed: footer.closed }))
+    }
+
+    /// The header of the frame at the cursor. The rest of the frame may be damaged.
+    #[inline]
+    pub fn frame_header(&mut self) -> Result<Option<frame::Header>, LogError> {
+        let (seed, next) = (self.chain.seed, self.next);
+        Ok(frame::header(self.peek(FRAME_HEADER_BYTES)?, seed).filter(|header| header.lsn == next))
+    }
+
+    /// After `Step::End`: moves to the next frame that is valid behind the checksum which stands before it. Returns false,
+    /// and stays, if there is none.
+    pub fn skip_damage(&mut self) -> Result<bool, LogError> {
+        const WINDOW_BYTES: usize = 4 << 10;
+        let (from, next, seed, magic) = (self.offset, self.next, self.chain.seed, frame::MAGIC.to_le_bytes());
+        loop {
+            let window = self.peek(WINDOW_BYTES)?;
+            let Some((last, rest)) = window.split_first_chunk().filter(|_| window.len() > FRAME_HEADER_BYTES)
+            else {
+                self.offset = from;
+                return Ok(false);
+            };
+            let last = u32::from_le_bytes(*last);
+            let step = memchr::memmem::find(&rest[1..], &magic).map_or(rest.len() - magic.len(), |at| at + 1);
+            if let Some(header) = frame::header(rest, seed).filter(|header| header.lsn > next)
+                && let Some(bytes) = self.peek(CHECKSUM_BYTES + header.bytes)?.get(CHECKSUM_BYTES..)
+                && frame::verify(bytes, last).is_some()
+            {
+                self.offset += CHECKSUM_BYTES as u64;
+                (self.next, self.chain.last) = (header.lsn, last);
+                return Ok(true);
+            }
+            self.offset += step as u64;
+        }
     }
 
     /// The footer at the cursor, if there is one.

@@ -437,14 +437,17 @@ fn the_power_may_fail_at_the_first_write_of_a_term() {
 }
 
 #[test]
-fn what_rocksdb_has_persisted_must_be_readable_if_it_is_there_at_all() {
+fn damage_in_what_rocksdb_has_persisted_is_skipped_and_never_cut() {
     let disk = SimDisk::new(1);
     let mut writer = open_new(&disk).writer;
     append(&mut writer, b"one");
     append(&mut writer, b"two");
     writer.write().expect("the disk works");
-    disk.flip(&segment::segment_path(DIR.as_ref(), Lsn(1)), segment::HEADER_BYTES as u64 + 67, 0);
-    assert!(matches!(open_at(&disk, 1, None), Err(LogError::Damage { .. })));
+    disk.flip(&segment::segment_path(DIR.as_ref(), Lsn(1)), segment::HEADER_BYTES as u64 + 63, 0);
+    let examined = || examine(&disk, &options(), Lsn(1), None, &mut |_| Ok(())).map(|of| (of.last, of.cut));
+    assert_eq!(examined().expect("the second is all that it needs"), (Lsn(2), None));
+    disk.flip(&segment::segment_path(DIR.as_ref(), Lsn(1)), segment::HEADER_BYTES as u64 + 69 + 63, 0);
+    assert!(matches!(examined(), Err(LogError::Damage { .. })));
     let cut = open_at(&disk, 0, None).expect("a torn tail").0.cut;
     assert_eq!(cut.expect("it was cut").lsn, Lsn(1));
 }

@@ -110,6 +110,8 @@ pub struct Writer {
     /// Bytes that may be kept for them beyond the settings.
     readers_extra_bytes: u64,
     retention: Retention,
+    /// The first LSN of the newest segment that is known to be damaged.
+    damaged: Lsn,
     /// Files with frames that no sync has covered.
     unsynced: Vec<(Arc<dyn DiskFile>, PathBuf)>,
     dir_unsynced: bool,
@@ -155,6 +157,7 @@ impl Writer {
             disk,
             spare_capacity: spare_capacity(&options, &spares),
             retention: Retention::of(options.retain_bytes),
+            damaged: Lsn::ZERO,
             is_shortened: false,
             options,
             chain: Chain::new(header.id),

@@ -2,7 +2,8 @@
 //!
 //! Recovery cuts a log where it depends on a record that another log has lost. After a failure, the other shards have
 //! acknowledged writes beyond such points, and these must stay. So the failed shards are marked on disk before the others
-//! stop waiting for them, and the next start turns the marks into `disk-failure.toml`.
+//! stop waiting for them, and the next start turns the marks into `disk-failure.toml`. A shard whose
+//! damaged log is replaced has lost records too, and gets a mark of another kind.
 
 use super::files::{self, at};
 use super::{DataDisk, Disks};
@@ -17,8 +18,9 @@ use std::sync::Arc;
 
 pub const LAST_FAILURE: &str = "disk-failure.toml";
 const FORMAT: u32 = 1;
-/// The name of a mark, in front of the shard's number.
-const MARK: &str = "failed-shard-";
+/// The names of marks, in front of the shard's number.
+pub(super) const FAILED: &str = "failed-shard-";
+pub(super) const REPLACED: &str = "replaced-log-";
 
 /// The logs as the first start after the last failure has found them.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -31,6 +33,9 @@ pub struct LastFailure {
     shards: Vec<u16>,
     /// By shard: the first LSN behind its log, or 0 if it began empty.
     ends: Vec<u64>,
+    /// The shards whose damaged logs had been replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced_logs: Vec<u16>,
 }
 
 impl LastFailure {
@@ -49,7 +54,8 @@ impl Disks {
         let has_failed = |shard: ShardId| last.shards.contains(&shard.0);
         last.covers(coordinator, lsn)
             && (has_failed(coordinator) && !self.are_together(coordinator, participant)
-                || has_failed(participant) && !last.covers(participant, after))
+                || has_failed(participant) && !last.covers(participant, after)
+                || last.replaced_logs.contains(&participant.0))
     }
 
     /// Whether two shards have their logs on one disk. If that has failed, neither has gone on without the other.
@@ -73,16 +79,16 @@ pub(super) fn places(data_dir: &Path, disks: &[DataDisk]) -> BTreeSet<PathBuf> {
     working.chain([data_dir.to_owned()]).collect()
 }
 
-fn marked_shard(name: &str) -> Option<ShardId> {
-    name.strip_prefix(MARK)?.parse().ok().map(ShardId)
+fn marked_shard(name: &str, mark: &str) -> Option<ShardId> {
+    name.strip_prefix(mark)?.parse().ok().map(ShardId)
 }
 
-/// The shards that have a mark anywhere.
-pub(super) fn marked(data_dir: &Path, disks: &[DataDisk]) -> Result<BTreeSet<ShardId>, String> {
+/// The shards that have this mark anywhere.
+pub(super) fn marked(data_dir: &Path, disks: &[DataDisk], mark: &str) -> Result<BTreeSet<ShardId>, String> {
     let mut shards = BTreeSet::new();
     for place in places(data_dir, disks) {
         let names = files::names(&place)?;
-        shards.extend(names.iter().filter_map(|name| marked_shard(name)));
+        shards.extend(names.iter().filter_map(|name| marked_shard(name, mark)));
     }
     Ok(shards)
 }
@@ -105,23 +111,42 @@ impl Disks {
     /// Marks shards as failed, durably. Blocks, and fails only if no place takes the marks.
     pub fn mark_failed(&self, shards: &BTreeSet<ShardId>) -> Result<(), String> {
         let mark = |place: &PathBuf| {
-            for file in shards.iter().map(|shard| place.join(format!("{MARK}{}", shard.0))) {
+            for file in shards.iter().map(|shard| place.join(format!("{FAILED}{}", shard.0))) {
                 File::create(&file).and_then(|file| file.sync_all()).map_err(at(&file))?;
             }
             files::sync_dir(place)
         };
-        let results: Vec<_> = self.places().iter().map(mark).collect();
-        results.into_iter().reduce(Result::or).expect("the data directory is among the places")
+        let mut places = self.places();
+        // It may hang.
+        places.retain(|place| *place != self.data_dir || !self.has_data_dir_failed());
+        let results: Vec<_> = places.iter().map(mark).collect();
+        results.into_iter().reduce(Result::or).expect("the last disk is never given up")
+    }
+
+    /// Before a start: marks a shard whose damaged log is about to be replaced, durably. Blocks.
+    pub fn mark_log_replaced(&self, shard: ShardId) -> Result<(), String> {
+        let file = self.data_dir.join(format!("{REPLACED}{}", shard.0));
+        atomic_file::replace(&file, &[]).map_err(at(&file))?;
+        self.state().replaced_logs.insert(shard);
+        Ok(())
+    }
+
+    /// Whether this start must call `settle`.
+    pub fn is_unsettled(&self) -> bool {
+        let state = self.state();
+        !state.failed_before.is_empty() || !state.replaced_logs.is_empty()
     }
 
     /// At a start after a failure, before any log grows: records where the logs end, and removes the marks. Blocks.
     pub fn settle(&self, ends: impl Iterator<Item = u64>) -> Result<(), String> {
         let end = |(shard, end)| if self.is_lost(ShardId(shard)) { 0 } else { end };
+        let replaced_logs = self.state().replaced_logs.iter().map(|shard| shard.0).collect();
         let last = LastFailure {
             format: FORMAT,
             count: self.last_failure().count + 1,
             shards: self.failed_before_start().iter().map(|shard| shard.0).collect(),
             ends: (0..=u16::MAX).zip(ends).map(end).collect(),
+            replaced_logs,
         };
         let (file, text) = (self.data_dir.join(LAST_FAILURE), toml::to_string(&last));
         atomic_file::replace(&file, text.expect("plain fields are always TOML").as_bytes())
@@ -130,13 +155,16 @@ impl Disks {
             let mut state = self.state();
             state.last_failure = last.into();
             state.failed_before.clear();
+            state.replaced_logs.clear();
             !std::mem::take(&mut state.lost).is_empty()
         };
         if has_lost {
             self.change(|_| Ok(()))?;
         }
         for place in self.places() {
-            let marks = files::names(&place)?.into_iter().filter(|name| marked_shard(name).is_some());
+            let is_mark =
+                |name: &String| marked_shard(name, FAILED).or(marked_shard(name, REPLACED)).is_some();
+            let marks = files::names(&place)?.into_iter().filter(is_mark);
             marks.map(|name| place.join(name)).try_for_each(|mark| files::remove(&mark))?;
             files::sync_dir(&place)?;
         }

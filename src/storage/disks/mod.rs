@@ -107,6 +107,8 @@ struct State {
     /// Until recovery has settled them: the shards that failed before this start, and those of them that begin empty.
     failed_before: BTreeSet<ShardId>,
     lost: BTreeSet<ShardId>,
+    /// The same for the shards whose damaged logs were replaced.
+    replaced_logs: BTreeSet<ShardId>,
     last_failure: Arc<LastFailure>,
     /// What is being moved, or why it cannot be.
     activity: String,

@@ -24,9 +24,11 @@ impl Disks {
         dirs: &[PathBuf],
     ) -> Result<Disks, String> {
         let last_failure = failure::read_last(data_dir)?.into();
+        let replaced_logs = failure::marked(data_dir, &[], failure::REPLACED)?;
         if !is_listed {
             let single = Disks::single(data_dir, node, shards);
             single.state().last_failure = last_failure;
+            single.state().replaced_logs = replaced_logs;
             return Ok(single);
         }
         let list = files::read_list(data_dir, shards)?;
@@ -34,9 +36,9 @@ impl Disks {
             |listed| find(listed, &list.disk, node, dirs).map_err(|why| refusal(data_dir, listed, &why));
         let disks: Vec<DataDisk> = list.disk.iter().map(find).collect::<Result<_, _>>()?;
         let lost = list.lost.iter().copied().map(ShardId).collect();
-        let failed_before = &failure::marked(data_dir, &disks)? | &lost;
+        let failed_before = &failure::marked(data_dir, &disks, failure::FAILED)? | &lost;
         let has_moved = disks.iter().zip(&list.disk).any(|(disk, listed)| disk.path != listed.path);
-        let state = State { disks, lost, failed_before, last_failure, ..State::default() };
+        let state = State { disks, lost, failed_before, replaced_logs, last_failure, ..State::default() };
         let opened = Disks::of(data_dir, node, true, state);
         if has_moved {
             opened.change(|_| Ok(()))?;

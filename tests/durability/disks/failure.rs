@@ -222,3 +222,28 @@ fn the_metrics_the_console_and_tune_know_each_disk() {
     assert_eq!([&disks[0]["state"], &disks[1]["state"], &disks[1]["path"]], ["failed", "ok", &second]);
     assert!(disks[1]["log_bytes"].as_u64() > Some(0));
 }
+
+#[test]
+fn a_disk_that_hangs_fails_after_its_timeout_unless_the_process_was_suspended() {
+    // No other test can make these slow.
+    let Some(disks) = in_memory([100, 100]) else { return };
+    let dirs = disks.each_ref().map(SmallDisk::data);
+    let mut server = Server::start(on(node(), &dirs).with(&["--disk-timeout", "4"]));
+    each(&mut server.client(), 0..100, |at| args!["SET", format!("k{at}"), noise(at, VALUE_BYTES)]);
+    // Opening a pipe without a reader never ends.
+    assert!(Command::new("mkfifo").arg(dirs[0].join("pipe")).status().expect("it is installed").success());
+    let began = Instant::now();
+    fs::rename(dirs[0].join("pipe"), dirs[0].join("probe")).expect("it is ours");
+    std::thread::sleep(Duration::from_millis(1500));
+    server.signal("STOP");
+    let was_early = began.elapsed() < Duration::from_secs(3);
+    std::thread::sleep(Duration::from_secs(5));
+    let resumed = Instant::now();
+    server.signal("CONT");
+    await_failure(&server, &dirs[0]);
+    assert!(!was_early || resumed.elapsed() >= Duration::from_secs(1), "the pause has counted");
+    let (good, bad) = served_and_refused(&server, 100);
+    assert_all_are_answered(&server, &good, &bad[0]);
+    assert!(server.log_tail().contains("a write to it has not ended"), "{}", server.log_tail());
+    server.terminate();
+}

@@ -41,6 +41,13 @@ struct Page {
     is_dirty: bool,
 }
 
+pub enum Harm {
+    /// This bit of a byte.
+    Flip(u8),
+    /// A page.
+    Zero,
+}
+
 pub enum NameChange {
     Created(PathBuf),
     /// With the file; `None` for a directory.
@@ -149,6 +156,26 @@ impl Disk {
         if unsynced.pages.is_empty() {
             self.unsynced.remove(&file.ino());
         }
+    }
+
+    /// Changes what is on the disk, and in the cache too. Does nothing where the file has no synced page.
+    pub fn damage(&self, path: &Path, offset: u64, harm: Harm) -> io::Result<()> {
+        let file = match File::options().read(true).write(true).open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            file => file?,
+        };
+        let (status, start) = (file.metadata()?, offset / PAGE * PAGE);
+        if offset >= status.len()
+            || self.unsynced.get(&status.ino()).is_some_and(|of| of.pages.contains_key(&start))
+        {
+            return Ok(());
+        }
+        let mut page = vec![0; (status.len() - start).min(PAGE) as usize];
+        if let Harm::Flip(bit) = harm {
+            file.read_exact_at(&mut page, start)?;
+            page[(offset - start) as usize] ^= 1 << bit;
+        }
+        file.write_all_at(&page, start)
     }
 
     pub fn change_name(&mut self, change: NameChange) {

@@ -9,11 +9,13 @@
 //! | `reset M N` | The connections between them are reset. |
 //! | `fill M BYTES [copy-on-write]`, `empty M` | Its disk has only so much room left, or enough again. |
 //! | `slow M MILLISECONDS` | Each sync takes so much longer. |
+//! | `flip M FILE OFFSET`, `zero M FILE OFFSET` | A bit of that byte flips, or its block of 4 KiB becomes zeroes, if that is synced. |
 //! | `step M MILLISECONDS` | Its wall clock jumps, also back. |
 //! | `drift M MILLIONTHS` | Its clocks are so much too fast, or too slow. |
 //! | `aim M TARGET COUNT EFFECT` | So many calls of a kind pass: `read`, `write`, `sync`, `name` or `send`. The next one fails (`error`), or is its last (`kill`, `power-cut`). |
 //! | `spare M` | Takes `aim` back. |
 
+use super::disk::Harm;
 use super::machine::{Aim, Effect, Machine, Target};
 use super::state::{Kernel, MILLISECOND, SECOND, Wait};
 
@@ -56,6 +58,10 @@ impl Kernel {
             ("fill", [bytes, kind @ ..]) => {
                 (it.disk.room, it.disk.copies_on_write) =
                     (Some(bytes.parse().ok()?), kind == ["copy-on-write"]);
+            }
+            ("flip" | "zero", [file, offset]) => {
+                let harm = if *verb == "flip" { Harm::Flip(self.rng.u8(..8)) } else { Harm::Zero };
+                it.disk.damage(file.as_ref(), offset.parse().ok()?, harm).ok()?;
             }
             ("empty", []) => it.disk.room = None,
             ("slow", [time]) => it.slowness = time.parse::<u64>().ok()? * MILLISECOND,

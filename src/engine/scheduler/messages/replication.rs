@@ -104,7 +104,8 @@ pub struct LinkId {
 }
 
 /// From the replication thread to the owner of a shard. The requests for one shard are done in order, `HoldLog`,
-/// `BeginSegment`, `KeepFiles`, `Relocate`, `Repair`, `Commit` and `Numbers` excepted, which take effect at once.
+/// `BeginSegment`, `RetireSegment`, `KeepFiles`, `Relocate`, `Repair`, `Commit` and `Numbers` excepted, which take effect
+/// at once.
 pub enum Replicate {
     /// Asks for the positions of the shard's slots: answered by `State`.
     State,
@@ -152,6 +153,12 @@ pub enum Replicate {
     },
     /// The current log segment is damaged: later records must go to a new one, and earlier ones must be flushed.
     BeginSegment,
+    /// To all shards: the segment of `shard` that begins with `first` is damaged. They flush, so that recovery needs none
+    /// of its records, and then it is retired.
+    RetireSegment {
+        shard: ShardId,
+        first: u64,
+    },
     /// Stops or resumes giving RocksDB new files: answered by `Files`.
     KeepFiles(bool),
     /// The slots are no longer replicated from another node, so this node's own records begin a new term. Answered by

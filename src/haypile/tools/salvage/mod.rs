@@ -1,10 +1,12 @@
 //! `haypile salvage`: gives up what damage has taken, where no other copy can heal it.
 
+mod log;
 mod running;
 
 use clap::Parser;
 use dial::access::Named;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Scrubs a running node, lists the keys that damage has taken, and gives them up. All other keys stay, and the damaged
@@ -12,6 +14,9 @@ use std::process::ExitCode;
 #[derive(Parser)]
 #[command(bin_name = "haypile salvage", disable_help_flag = true)]
 pub struct Options {
+    /// Instead of a running node: the data directory of one that does not start because a log is damaged.
+    #[arg(conflicts_with_all = ["host", "port", "uri", "no_scrub"])]
+    dir: Option<PathBuf>,
     #[command(flatten)]
     server: Named,
     /// Deal only with the damage that the node has found already.
@@ -26,8 +31,12 @@ pub struct Options {
 
 /// Runs `haypile salvage` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let Options { server, no_scrub, yes, .. } = Options::parse_from(args);
-    server.server().and_then(|server| running::salvage(&server, !no_scrub, yes)).unwrap_or_else(|why| {
+    let Options { dir, server, no_scrub, yes, .. } = Options::parse_from(args);
+    let salvaged = match dir {
+        Some(dir) => log::salvage(&dir, yes).map_err(|error| error.to_string()),
+        None => server.server().and_then(|server| running::salvage(&server, !no_scrub, yes)),
+    };
+    salvaged.unwrap_or_else(|why| {
         eprintln!("haypile: {why}");
         ExitCode::FAILURE
     })

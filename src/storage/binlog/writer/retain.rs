@@ -30,6 +30,11 @@ impl Writer {
         (self.readers_from, self.readers_extra_bytes) = (from, extra_bytes);
     }
 
+    /// Has the segment that begins with this LSN, and all before it, retired as soon as recovery does not need them.
+    pub fn note_damaged(&mut self, first: Lsn) {
+        self.damaged = self.damaged.max(first);
+    }
+
     /// Retires old segments. Those that recovery needs, from `recovery_from` on, always stay.
     pub fn retain(&mut self, recovery_from: Lsn, now_ms: u64) {
         let floor = self.recovery_floor(recovery_from);
@@ -41,7 +46,8 @@ impl Writer {
         {
             let expired = oldest.time_ms.saturating_add(self.options.retain_hours * 3_600_000) <= now_ms;
             let read = self.readers_from.is_some_and(|from| oldest.last >= from);
-            if if read { total <= readers_bytes } else { total <= bytes && !expired } {
+            let fits = if read { total <= readers_bytes } else { total <= bytes && !expired };
+            if fits && oldest.first > self.damaged {
                 break;
             }
             let oldest = self.sealed.pop_front().expect("it has a front");

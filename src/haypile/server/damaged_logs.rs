@@ -1,0 +1,123 @@
+//! Logs in which recovery meets damage. A node whose data has other copies replaces such a log at its start, and then
+//! counts as having lost records, as after the failure of a disk. Any other node needs `haypile salvage`.
+
+use super::datadir::DataDir;
+use haypile_base::config::Config;
+use haypile_base::error::Fault;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::assignment::Role;
+use haypile_base::slot::set::TableSlots;
+use haypile_control::replica::{incomplete, saved_offset};
+use haypile_control::slots_without_other_copy;
+use haypile_engine::routing::files;
+use haypile_engine::scheduler::recovery::read_transactions;
+use haypile_engine::scheduler::recovery::salvage::{Keep, sift};
+use haypile_storage::binlog::salvage::{NewLog, finish_install};
+use haypile_storage::binlog::{LogError, LogOptions, Lsn, RealDisk, Resume};
+use haypile_storage::store::{Inspected, StoreError, StoreHead};
+use std::error::Error;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+/// Of a new log. They are small, since the disk must hold both logs.
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+/// A shard's log, with what RocksDB's files say of it.
+pub(crate) struct ShardLog {
+    pub log: LogOptions,
+    pub head: StoreHead,
+}
+
+impl ShardLog {
+    pub fn open(data: &DataDir, shard: ShardId) -> Result<ShardLog, StoreError> {
+        let dir = data.shard(shard.0);
+        let head = Inspected::open(&dir.join("db"))?.head(data.identity.shards)?;
+        let log = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(dir.join("log"), shard) };
+        Ok(ShardLog { log, head })
+    }
+
+    /// Reads it as a start does.
+    pub fn read(&self) -> Result<(), LogError> {
+        let (after, persisted) = (Lsn(self.head.complete_lsn), Lsn(self.head.persisted_lsn));
+        let resume = Resume { after, persisted, skips_ends: false };
+        read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor).map(drop)
+    }
+
+    /// Replaces it by a log with the records that stay. Returns where the damaged one is kept.
+    pub fn replace(&self, data: &DataDir, rule: Keep) -> Result<PathBuf, Box<dyn Error>> {
+        let mut new = NewLog::begin(&self.log, Lsn(self.head.persisted_lsn))?;
+        sift((&self.log, &self.head), rule, |record| new.append(record))?;
+        // Both would claim that the node has more of its primary's writes than it has.
+        saved_offset::discard(&data.path)?;
+        match fs::remove_file(data.path.join("redis-stream")) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+        data.disks.mark_log_replaced(self.log.shard)?;
+        Ok(new.install()?)
+    }
+
+    /// Whether RocksDB's files have all that it had.
+    fn is_flushed(&self) -> Result<bool, LogError> {
+        let outcome = sift((&self.log, &self.head), Keep::BeforeDamage, |_| Ok(()))?;
+        Ok(outcome.gaps == 0 && outcome.kept == 0 && self.head.whole_floor == 0)
+    }
+}
+
+/// Must precede any use of the logs.
+pub(crate) fn finish_replacing(data: &DataDir) -> Result<(), Fault> {
+    let finished =
+        (0..data.identity.shards).try_for_each(|shard| finish_install(&data.shard(shard).join("log")));
+    finished.map_err(|error| Fault::new("replacing a damaged log", error))
+}
+
+/// Called when recovery has failed with `fault`. Succeeds if it has replaced damaged logs, so that recovery can be tried
+/// again.
+pub(super) fn replace(config: &Config, data: &DataDir, fault: Fault) -> Result<(), Fault> {
+    // Recovery reports whatever else is wrong.
+    let logs = data.placement.shards().filter_map(|shard| ShardLog::open(data, shard).ok());
+    let damage = |log: &ShardLog| log.read().err().filter(|error| matches!(error, LogError::Damage { .. }));
+    let damaged: Vec<_> = logs.filter_map(|log| Some((damage(&log)?, log))).collect();
+    if damaged.is_empty() {
+        return Err(fault);
+    }
+    for (damage, log) in damaged {
+        let shard = log.log.shard.0;
+        let kept = replace_if_copied(config, data, &log).map_err(|why| {
+            Fault::new(format!("reading the log of shard {shard}"), format!("{damage}. {why}"))
+        })?;
+        tracing::error!(shard, %damage, kept = %kept.display(), "a damaged log is replaced: other copies supply what it has lost");
+    }
+    Ok(())
+}
+
+fn replace_if_copied(config: &Config, data: &DataDir, log: &ShardLog) -> Result<PathBuf, Box<dyn Error>> {
+    let of_shard = data.placement.slots_of(log.log.shard);
+    let is_elsewhere = |slots: &TableSlots| slots.values().all(|slots| slots.is_disjoint(&of_shard));
+    match files::read(&files::path(&data.path))? {
+        _ if log.is_flushed()? => {}
+        Some(_) if !config.cluster.is_empty() => {
+            if !slots_without_other_copy(&data.path, &data.identity.id)?
+                .is_some_and(|only| is_elsewhere(&only))
+            {
+                return Err(way_out(data).into());
+            }
+        }
+        Some(roles)
+            if is_elsewhere(&roles.with(|role| role.is_here() && !matches!(role, Role::Follows(_)))) =>
+        {
+            incomplete::note(&data.path, Some(&roles.with(|role| matches!(role, Role::Follows(_)))))?;
+        }
+        None if config.primary()?.is_some() => incomplete::note(&data.path, None)?,
+        _ => return Err(way_out(data).into()),
+    }
+    log.replace(data, Keep::BeforeDamage)
+}
+
+fn way_out(data: &DataDir) -> String {
+    format!(
+        "Promote a replica or restore a backup, or else keep what can be read with `haypile salvage {}`",
+        data.path.display()
+    )
+}

@@ -1,0 +1,260 @@
+//! Damage in a log: older values that come back without a word, and starts that are refused although nothing is lost or
+//! another copy has it.
+
+use super::*;
+use haypile_tests::damage::{scrub, status};
+use haypile_tests::disks::{Writers, Written, assert_kept};
+use haypile_tests::harness::haypile_binary;
+use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::{contents, take_writes};
+use std::process::{Command, Stdio};
+
+/// What the program prints, and whether it succeeds.
+fn tool(words: &[&str], server: &Server) -> (String, bool) {
+    let mut command = Command::new(haypile_binary());
+    let output = command.args(words).arg(server.data_dir()).stdin(Stdio::null()).output().expect("it runs");
+    (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(), output.status.success())
+}
+
+fn must(words: &[&str], server: &Server) -> String {
+    let (said, has_succeeded) = tool(words, server);
+    assert!(has_succeeded, "{said}");
+    said
+}
+
+/// Returns the list of what is lost.
+fn salvage(server: &mut Server) -> String {
+    assert!(!tool(&["salvage"], server).1, "nobody has said yes");
+    let refusal = server.refused_restart();
+    assert!(refusal.contains(&format!("`haypile salvage {}`", server.data_dir().display())), "{refusal}");
+    let list = must(&["salvage", "--yes"], server);
+    must(&["check"], server);
+    list
+}
+
+fn slot(key: &[u8]) -> u32 {
+    crc32fast::hash(key) % 1024
+}
+
+fn is_listed(list: &str, key: &[u8]) -> bool {
+    let has_slot = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        (first.parse().unwrap()..=last.parse().unwrap()).contains(&slot(key))
+    };
+    let mut slots = list.lines().filter_map(|line| line.split_once(" slots ")).flat_map(|of| of.1.split(','));
+    list.contains(&format!("table 0 key \"{}\"", key.escape_ascii())) || slots.any(has_slot)
+}
+
+#[test]
+fn a_scrub_gets_rid_of_a_damaged_segment_and_nothing_is_lost() {
+    for (is_sealed, offset) in [(false, 2 * 4096), (true, 2 * 4096), (false, 20)] {
+        let mut server = Server::start(Options::shards(2));
+        // Their commit records are needed until the other shard has flushed too.
+        let pair = |at: usize| {
+            args!["MSET", format!("key:{at}"), value(at), format!("key:{}", at / 2), value(at / 2)]
+        };
+        server.client().must_all(&(0..KEYS).map(pair).collect::<Vec<_>>());
+        if is_sealed {
+            server.kill9();
+            server.restart();
+        }
+        server.client().wait_until_durable();
+        scrub(&server);
+        assert_eq!(status(&server)["damaged_files"], 0);
+        flip(&segments(&server)[0], offset, 1);
+        for _again in 0..2 {
+            scrub(&server);
+            assert_eq!(status(&server)["damaged_files"], 1);
+        }
+        server.kill9();
+        must(&["check"], &server);
+        server.restart();
+        check_keys(&server, KEYS);
+    }
+}
+
+#[test]
+fn a_salvage_keeps_the_other_slots_and_lists_what_builds_on_the_lost_record() {
+    let mut server = written_log(&[]);
+    let mut client = server.client();
+    ["first", "unreadable"].iter().for_each(|item| drop(client.ask(&format!("RPUSH list {item}"))));
+    client.wait_until_durable();
+    let long = "x".repeat(600_000);
+    for line in ["LMOVE list other RIGHT LEFT", "RPUSH other more", &format!("SET later {long}")] {
+        assert_eq!(client.ask(line).error_text(), "");
+    }
+    server.kill9();
+    let path = segments(&server).remove(0);
+    flip(&path, place_of(&path, "unreadable"), 1);
+    let damaged = fs::read(&path).unwrap();
+    let list = salvage(&mut server);
+    let lost: Vec<_> = list.lines().filter_map(|line| line.strip_prefix("lost writes: table 0 ")).collect();
+    assert_eq!(lost, [&format!("slots {}", slot(b"list")), "key \"list\"", "key \"other\""], "{list}");
+    let kept = Path::new(list.trim_end().rsplit(' ').next().unwrap());
+    assert!(fs::read(kept.join(path.file_name().unwrap())).unwrap() == damaged);
+    assert!(list.starts_with(&fs::read_to_string(kept.join("lost.txt")).unwrap()));
+    // As after a crash between the two renames.
+    let log = path.parent().unwrap();
+    fs::rename(log, log.with_extension("new")).unwrap();
+    server.restart();
+    assert_eq!(server.client().ask("SAVE"), Value::ok());
+    server.kill9();
+    server.restart();
+    let mut client = server.client();
+    assert_eq!(client.ask("LPOP list 9").items(), [Value::bulk("first")]);
+    assert_eq!(client.ask("GETDEL later"), Value::bulk(long));
+    check_keys(&server, KEYS);
+}
+
+#[test]
+fn after_a_salvage_among_transactions_every_key_is_right_or_listed_and_no_count_is_wrong() {
+    for len in [1, 4096] {
+        let mut server = Server::start(Options::shards(2));
+        let mut client = server.client();
+        (0..20).for_each(|at| drop(client.ask(&format!("SET first:{at} 1"))));
+        client.wait_for_first_flush();
+        for at in 0..KEYS {
+            if at == KEYS / 2 {
+                client.wait_until_durable();
+            }
+            let set = |hash| args!["HSET", format!("hash:{hash}"), at.to_string(), value(at).repeat(20)];
+            client.must_all(&[
+                args!["MULTI"],
+                set(at % 7),
+                set(7 + at % 11),
+                args!["EXEC"],
+                set(20 + at % 13),
+            ]);
+        }
+        let before = contents(&server);
+        server.kill9();
+        let path = server.data_dir().join("shard-001/log/00000000000000000001.log");
+        flip(&path, 25 * 4096, len);
+        let list = salvage(&mut server);
+        server.restart();
+        let (after, mut client) = (contents(&server), server.client());
+        assert!(before != after);
+        for (name @ (_, key), value) in &before {
+            assert!(
+                after.get(name) == Some(value) || is_listed(&list, key),
+                "{}: {list}",
+                key.escape_ascii()
+            );
+            let [count, fields] = ["HLEN", "HKEYS"].map(|command| client.must(&args![command, key]));
+            assert_eq!(count.int().unwrap_or(0), fields.items().len() as i64, "{}", key.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_newest_segment_without_a_header_is_no_torn_tail_and_its_records_are_salvaged() {
+    let mut server = written_log(&[]);
+    server.terminate();
+    server.restart();
+    for at in KEYS..KEYS + 3 {
+        assert_eq!(server.client().ask(&format!("SET key:{at} {}", value(at))), Value::ok());
+        server.client().wait_until_durable();
+    }
+    server.kill9();
+    flip(&segments(&server).pop().unwrap(), 0, SEGMENT_HEADER_BYTES);
+    assert!(salvage(&mut server).contains("No write is lost"));
+    server.restart();
+    check_keys(&server, KEYS + 3);
+}
+
+#[test]
+fn damage_in_what_is_flushed_stops_no_start() {
+    for (starts, is_in_header) in [(0, false), (0, true), (1, true)] {
+        let mut server = written_log(&[]);
+        server.terminate();
+        for _ in 0..starts {
+            server.restart();
+            server.terminate();
+        }
+        let path = segments(&server).remove(0);
+        flip(&path, if is_in_header { 0 } else { place_of(&path, &value(9)) }, SEGMENT_HEADER_BYTES);
+        server.restart();
+        check_keys(&server, KEYS);
+    }
+}
+
+/// A primary and its replica, which both have the keys only in their logs.
+fn pair() -> (Server, Server) {
+    let [primary, replica] = [1, 1].map(|shards| Server::start(Options::shards(shards)));
+    replicate(&replica, &primary);
+    await_first_flush(&primary);
+    assert_same(&replica, &primary);
+    replica.client().wait_for_first_flush();
+    for half in [0..KEYS / 2, KEYS / 2..KEYS] {
+        primary
+            .client()
+            .must_all(&half.map(|at| args!["SET", format!("key:{at}"), value(at)]).collect::<Vec<_>>());
+        assert_same(&replica, &primary);
+        [&primary, &replica].iter().for_each(|node| node.client().wait_until_durable());
+    }
+    (primary, replica)
+}
+
+#[test]
+fn a_replica_starts_and_serves_nothing_until_it_has_its_lost_records_again() {
+    let (mut primary, mut replica) = pair();
+    replica.kill9();
+    primary.terminate();
+    damage_newest(&replica);
+    replica.restart();
+    assert!(replica.client().ask("GET key:399").error_text().starts_with("LOADING"));
+    assert_ne!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+    primary.restart();
+    eventually("it serves", || replica.client().ask("GET key:0").error_text().is_empty());
+    check_keys(&replica, KEYS);
+    replica.terminate();
+    must(&["check"], &replica);
+}
+
+#[test]
+fn a_salvaged_primary_gets_its_lost_records_from_a_replica() {
+    let (mut primary, replica) = pair();
+    primary.kill9();
+    damage_newest(&primary);
+    salvage(&mut primary);
+    primary.restart();
+    eventually("it serves", || primary.client().ask("GET key:0").error_text().is_empty());
+    check_keys(&primary, KEYS);
+    assert_same(&replica, &primary);
+}
+
+/// Writes to all slots, kills the first node, and damages the middle of its log.
+fn damaged_cluster(copies: &str) -> (Cluster, Vec<Written>) {
+    let flags = ["--cluster-consistency", "majority", "--cluster-copies", copies, "--default-slot-num", "12"];
+    // With this policy a node that merely restarts is trusted to have all that it has acknowledged.
+    let mut cluster = Cluster::start(3, &Options::shards(1).appendfsync("always").with(&flags));
+    take_writes(&cluster.nodes);
+    cluster.nodes[0].client().wait_for_first_flush();
+    let writers = Writers::start(&[cluster.nodes[0].address(); 3], "written-", false);
+    writers.await_more(300);
+    let written = writers.stop();
+    cluster.nodes[0].kill9();
+    let path = segments(&cluster.nodes[0]).pop().unwrap();
+    flip(&path, place_of(&path, "written-"), 1);
+    (cluster, written)
+}
+
+#[test]
+fn a_node_of_a_cluster_starts_and_no_acknowledged_write_is_lost() {
+    let (mut cluster, written) = damaged_cluster("3");
+    cluster.nodes[0].restart();
+    take_writes(&cluster.nodes);
+    assert_kept(&cluster.nodes[0], &written);
+    for slot in 0..12 {
+        let digest = |node: usize| pk(cluster.nodes[node].address(), &format!("DIGEST {slot}"));
+        eventually("the copies agree", || digest(0) == digest(1) && digest(0) == digest(2));
+    }
+}
+
+#[test]
+fn a_node_of_a_cluster_with_the_only_copy_needs_a_salvage() {
+    let (mut cluster, _) = damaged_cluster("1");
+    salvage(&mut cluster.nodes[0]);
+    cluster.nodes[0].restart();
+    take_writes(&cluster.nodes);
+}
