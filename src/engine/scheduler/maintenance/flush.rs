@@ -303,7 +303,7 @@ impl Flusher {
                 || log_bytes >= LOG_TO_MEMTABLES * self.threshold_bytes
                 || shard.log_full() && (log_bytes > 0 || self.recovery_from == Lsn::ZERO));
         // Once a shard has files, recovery can tell if its log is lost.
-        let is_first = self.persisted == Lsn::ZERO && frames > 0;
+        let is_first = self.is_idle() && self.persisted == Lsn::ZERO && frames > 0;
         // The files still say that a commit record in the damaged log is needed, and it no longer is.
         let leaves_log = self.is_idle()
             && self.recovery_from < self.readable_from
