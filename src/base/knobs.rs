@@ -84,6 +84,7 @@ named! {
     CopyAdoptedInParts "copy-adopted-in-parts",
     FlushWithoutSpace "flush-without-space",
     TornTailCut "torn-tail-cut",
+    DamagedLogReplaced "damaged-log-replaced",
     LogCutForOtherShard "log-cut-for-other-shard",
     FlushInRecovery "flush-in-recovery",
     RecordsRecoveredFromReplica "records-recovered-from-replica",

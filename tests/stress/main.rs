@@ -122,10 +122,8 @@ struct Search {
 fn fresh_seeds() {
     Options::redis_8().expect("Redis 8.8 is the model");
     if let Some(file) = variable("HAYPILE_CASE") {
-        return println!(
-            "{}",
-            must_pass(&file, &Case { put_back: put_back(), ..read(&repository().join(&file)) }).trace
-        );
+        let report = must_pass(&file, &Case { put_back: put_back(), ..read(&repository().join(&file)) });
+        return println!("reached: {:?}\n{}", report.reached, report.trace);
     }
     let is_simulated = variable("HAYPILE_SIMULATED").is_some();
     let first =

@@ -7,6 +7,7 @@ use haypile_base::error::Fault;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::set::TableSlots;
+use haypile_base::sometimes;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::slots_without_other_copy;
 use haypile_engine::routing::files;
@@ -87,6 +88,7 @@ pub(super) fn replace(config: &Config, data: &DataDir, fault: Fault) -> Result<(
         let kept = replace_if_copied(config, data, &log).map_err(|why| {
             Fault::new(format!("reading the log of shard {shard}"), format!("{damage}. {why}"))
         })?;
+        sometimes!(DamagedLogReplaced);
         tracing::error!(shard, %damage, kept = %kept.display(), "a damaged log is replaced: other copies supply what it has lost");
     }
     Ok(())
