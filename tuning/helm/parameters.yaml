@@ -53,6 +53,7 @@ direct_reads: {kind: choice, words: ["auto", "yes", "no"]}
 data_dir: {kind: text}
 sorted_set_pages: {kind: choice, words: ["auto", "yes", "no"]}
 data_dirs: {kind: text}
+disk_timeout_s: {kind: integer, min: "0", max: "86400"}
 shards: {kind: integer, min: "0", max: "4096"}
 appendfsync: {kind: choice, words: ["everysec", "always", "no"]}
 max_disk_bytes: {kind: bytes, min: "0", max: "9223372036854775807"}
@@ -62,6 +63,8 @@ binlog_segment_bytes: {kind: bytes, min: "1048576", max: "2147483648"}
 binlog_retention_bytes: {kind: bytes, min: "0", max: "9223372036854775807"}
 binlog_retention_hours: {kind: integer, min: "0", max: "1000000"}
 restart_seconds: {kind: integer, min: "1", max: "3600"}
+scrub_hours: {kind: integer, min: "0", max: "1000000"}
+scrub_bytes_per_second: {kind: bytes, min: "1048576", max: "9223372036854775807"}
 dump_path: {kind: text}
 dump_prefix: {kind: text}
 dump_expire_days: {kind: integer, min: "0", max: "40000"}
