@@ -24,6 +24,25 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has given up the disk {{ $labels.path }}"
       action: "INFO disks there says why. Repair or replace it, and restart the node."
+  - alert: HaypileDataDamaged
+    expr: haypile_damaged_slots + haypile_unreplaced_files > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has damaged data that no copy has healed"
+      action: "INFO damage there says why. Start the nodes that have copies, restore a backup, or run haypile salvage."
+  - alert: HaypileDamageFound
+    expr: haypile_damaged_files_total > 0 unless haypile_damaged_files_total == haypile_damaged_files_total offset 1d
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has found a damaged file"
+      action: "The log names it. Check the disk, even if the damage is healed."
+  - alert: HaypileCopiesDiffer
+    expr: haypile_differing_slots > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $value }} slots of {{ $labels.instance }} differ from another copy"
+      action: "INFO damage there names them. Replace the copy that you distrust with haypile scrub --recopy."
   - alert: HaypileLogNotSynced
     expr: >
       sum by (instance, shard) (haypile_log_written_lsn - haypile_log_durable_lsn) > 0

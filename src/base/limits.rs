@@ -3,6 +3,7 @@
 //! Every queue, buffer and cache takes its limit from here. This module depends on no other. Constants of
 //! file formats, protocols and commands stay with their code.
 
+pub mod compare;
 pub mod distributed;
 
 use std::time::Duration;

@@ -1,12 +1,13 @@
 //! What the subcommands of `haypile cluster` share: the arguments that name a cluster, connections to its
 //! nodes, and the question whether to go on.
 
-use crate::entries::Entry;
+use crate::entries::{Entry, entries};
 use crate::registry::{self, AnyRegistry};
 use dial::access::{Access, Server};
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::Peer;
 use haypile_io::tls::rules::trust;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{env, fs, io};
 
@@ -15,18 +16,39 @@ use std::{env, fs, io};
 pub struct ClusterArgs {
     #[command(flatten)]
     pub access: Access,
+    #[command(flatten)]
+    etcd: EtcdLogin,
+    /// The cluster, as its nodes name it: haypile://HOST:PORT,HOST:PORT/NAME, etcd://, etcds:// or file:///DIRECTORY/NAME.
+    #[arg(env = "HAYPILE_CLUSTER")]
+    cluster: String,
+}
+
+#[derive(clap::Args)]
+pub struct EtcdLogin {
     /// The etcd user, if the registry is an etcd with authentication.
     #[arg(long, value_name = "NAME", env = "HAYPILE_ETCD_USER")]
     etcd_user: Option<String>,
     /// The password of that user. Prefer the environment variable, since other users can see arguments.
     #[arg(long, value_name = "PASSWORD", env = "HAYPILE_ETCD_PASSWORD", hide_env_values = true)]
     etcd_password: Option<String>,
-    /// The cluster, as its nodes name it: haypile://HOST:PORT,HOST:PORT/NAME, etcd://, etcds:// or file:///DIRECTORY/NAME.
-    #[arg(env = "HAYPILE_CLUSTER")]
-    cluster: String,
 }
 
 impl ClusterArgs {
+    pub fn new(cluster: String, access: Access, etcd: EtcdLogin) -> ClusterArgs {
+        ClusterArgs { access, etcd, cluster }
+    }
+
+    /// The cluster's nodes. One that has come back with a new id counts once.
+    pub fn servers(&self) -> Result<Vec<Server>, String> {
+        let found = wait_for(self.open()?.read())?.map_err(|error| error.to_string())?;
+        let all: BTreeMap<_, _> =
+            entries(&found)?.into_iter().map(|(_, of)| (of.address.clone(), of)).collect();
+        if all.is_empty() {
+            return Err("there is no such cluster".into());
+        }
+        all.values().map(|entry| server_of(entry, &self.access)).collect()
+    }
+
     pub(crate) fn open(&self) -> Result<AnyRegistry, String> {
         let encryption = &self.access.encryption;
         if encryption.tls || self.cluster.starts_with("etcds:") {
@@ -37,8 +59,8 @@ impl ClusterArgs {
             masteruser,
             masterauth: masterauth.into(),
             tls_replication: encryption.tls,
-            etcd_user: self.etcd_user.clone().unwrap_or_default(),
-            etcd_password: self.etcd_password.clone().unwrap_or_default().into(),
+            etcd_user: self.etcd.etcd_user.clone().unwrap_or_default(),
+            etcd_password: self.etcd.etcd_password.clone().unwrap_or_default().into(),
             ..Config::default()
         };
         registry::open(&self.cluster, Arc::new(config), None)

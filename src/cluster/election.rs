@@ -4,7 +4,7 @@
 //! primary. Every record that a majority had acknowledged is on at least one voter, and the voter with the
 //! newest record of a slot also has all older ones.
 
-use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup};
+use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup, all_as_text};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
@@ -25,6 +25,10 @@ pub struct Vote {
     /// Like `positions`, for the other tables.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub of_others: Vec<(TableId, Vec<Position>)>,
+    /// The slots of which its copy is damaged. That decides only between equal positions: damage can be healed from the
+    /// other copies, but lost records cannot.
+    #[serde(default, with = "all_as_text", skip_serializing_if = "TableSlots::is_empty")]
+    pub damaged: TableSlots,
 }
 
 type Position = (u16, u64, u64);
@@ -36,7 +40,13 @@ impl Vote {
     /// `positions` has those of all tables.
     pub fn new(start: String, lossy: bool, mut positions: BTreeMap<TableId, Vec<Position>>) -> Vote {
         let first = positions.remove(&FIRST).unwrap_or_default();
-        Vote { start, lossy, positions: first, of_others: positions.into_iter().collect() }
+        Vote {
+            start,
+            lossy,
+            positions: first,
+            of_others: positions.into_iter().collect(),
+            damaged: TableSlots::new(),
+        }
     }
 
     pub fn newest(&self) -> BTreeMap<(TableId, Slot), Newest> {
@@ -68,7 +78,7 @@ pub fn choose(
     let may_be_chosen = |group: &ReplicaGroup, node: &String| {
         group.has(node) && votes.get(node).is_some_and(|vote| !vote.lossy || !are_most_sound(group, votes))
     };
-    let favourites = favourites(map, slots, &newest, may_be_chosen);
+    let favourites = favourites(map, slots, votes, &newest, may_be_chosen);
     let mut chosen = ChangedGroups::new();
     for (group, of_group) in map.groups() {
         let table = group.table;
@@ -80,7 +90,13 @@ pub fn choose(
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
             let most = voters.iter().map(has).max().expect("there are members");
             let best: Vec<&String> = voters.iter().copied().filter(|voter| has(voter) == most).collect();
-            let primary = one_of(&best, favourites.get(&table), (at, open.len())).clone();
+            let primary = one_of(
+                &best,
+                |node| is_damaged(votes, node, (table, *slot)),
+                favourites.get(&table),
+                (at, open.len()),
+            )
+            .clone();
             let start = votes[&primary].start.clone();
             let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..group.clone() };
             chosen.insert((table, *slot), next);
@@ -89,27 +105,36 @@ pub fn choose(
     chosen
 }
 
+fn is_damaged(votes: &BTreeMap<String, Vote>, node: &str, (table, slot): (TableId, Slot)) -> bool {
+    set::holds(&votes[node].damaged, table, slot)
+}
+
 /// Picks the primary of the slot with the index `at` among `count`, from nodes that are equally up to date.
-/// They get equal shares of the slots, unless the table has `favourites`.
+/// Those with good copies get equal shares of the slots, unless the table has `favourites`.
 fn one_of<'n>(
     best: &[&'n String],
+    is_damaged: impl Fn(&str) -> bool,
     favourites: Option<&Vec<&String>>,
     (at, count): (usize, usize),
 ) -> &'n String {
     let rank = |node: &&String| favourites.and_then(|all| all.iter().position(|one| one == node));
+    let good: Vec<&String> = best.iter().copied().filter(|node| !is_damaged(node)).collect();
+    let sharing = if good.is_empty() { best } else { &good };
     best.iter()
         .copied()
         .min_by_key(rank)
         .filter(|_| favourites.is_some())
-        .unwrap_or(best[at * best.len() / count])
+        .unwrap_or(sharing[at * sharing.len() / count])
 }
 
 /// For each table with the layout `single` that has `open` slots: all voters, the best primary first. That is
 /// the one that could be the primary of the most slots, so the table is split only if no voter has the newest
-/// records of all. Among equals it is the one that leads the fewest other such tables.
+/// records of all. Among equals it is the one with the fewest damaged slots, and then the one that leads the
+/// fewest other such tables.
 fn favourites<'n>(
     map: &Map,
     open: &TableSlots,
+    votes: &BTreeMap<String, Vote>,
     newest: &BTreeMap<&'n String, BTreeMap<(TableId, Slot), Newest>>,
     may_be_chosen: impl Fn(&ReplicaGroup, &String) -> bool,
 ) -> BTreeMap<TableId, Vec<&'n String>> {
@@ -135,7 +160,8 @@ fn favourites<'n>(
             *count -= 1;
         }
         nodes.sort_by_key(|node| {
-            (Reverse(could.get(*node).copied().unwrap_or(0)), leads[*node], !leads_it(node))
+            let damaged = votes[*node].damaged.get(table).map_or(0, SlotSet::len);
+            (Reverse(could.get(*node).copied().unwrap_or(0)), damaged, leads[*node], !leads_it(node))
         });
         nodes.iter().take(1).for_each(|node| *leads.entry(*node).or_default() += 1);
         all.insert(*table, nodes);
@@ -178,7 +204,7 @@ pub fn accept_loss(
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let open =
         set::of(stuck(map, votes).flat_map(|(group, slots)| slots.iter().map(|slot| (group.table, *slot))));
-    let favourites = favourites(map, &open, &newest, |_, _| true);
+    let favourites = favourites(map, &open, votes, &newest, |_, _| true);
     let mut chosen = ChangedGroups::new();
     for (group, slots) in stuck(map, votes) {
         for (at, slot) in slots.iter().enumerate() {
@@ -192,7 +218,13 @@ pub fn accept_loss(
             };
             let Some(most) = candidates.iter().map(|node| has(node)).max() else { continue };
             let best: Vec<&String> = candidates.iter().copied().filter(|node| has(node) == most).collect();
-            let primary = one_of(&best, favourites.get(&group.table), (at, slots.len())).clone();
+            let primary = one_of(
+                &best,
+                |node| is_damaged(votes, node, name),
+                favourites.get(&group.table),
+                (at, slots.len()),
+            )
+            .clone();
             // The other copies keep their data until the new primary makes them members again.
             let next = if copies.len() > 1 { copies.iter().copied().cloned().collect() } else { Vec::new() };
             let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
@@ -219,7 +251,7 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
     let last = newest.values().flat_map(BTreeMap::values).map(|(epoch, _)| *epoch).max().unwrap_or(0);
     // The existing records have terms of another cluster's epochs, and new terms must be higher.
     let epoch = u32::try_from(last).unwrap_or(u32::MAX - 1) + 1;
-    let favourites = favourites(first, &first.all(), &newest, |_, _| true);
+    let favourites = favourites(first, &first.all(), votes, &newest, |_, _| true);
     let mut chosen = ChangedGroups::new();
     for (group, slots) in first.groups() {
         let rank = |node: &String| favourites.get(&group.table)?.iter().position(|one| *one == node);
@@ -229,7 +261,13 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
             let mut nodes: Vec<&String> = votes.keys().collect();
             // Prefer the newest copies, and among equal ones those to which `first` assigns the slot.
             nodes.sort_by_key(|node| {
-                (Reverse(has(node)), rank(node), *node != &group.primary, !group.has(node))
+                (
+                    Reverse(has(node)),
+                    rank(node),
+                    is_damaged(votes, node, name),
+                    *node != &group.primary,
+                    !group.has(node),
+                )
             });
             nodes.truncate(group.members.len());
             let Some(primary) = nodes.first().map(|node| (*node).clone()) else { continue };
@@ -301,6 +339,15 @@ mod tests {
             of(["b", "b", "b", "c"]),
             "the last two were one node's"
         );
+    }
+
+    #[test]
+    fn a_damaged_copy_wins_only_with_newer_records() {
+        let b = vote(false, &[(0, 1, 9), (1, 1, 5), (2, 1, 5), (3, 1, 5)]);
+        let b = Vote { damaged: [(FIRST, set::all(4))].into(), ..b };
+        let c = vote(false, &[(0, 1, 8), (1, 1, 5), (2, 1, 5), (3, 1, 5)]);
+        let primaries: String = chosen(&[("b", b), ("c", c)]).into_iter().map(|(_, node)| node).collect();
+        assert_eq!(primaries, "bccc");
     }
 
     #[test]

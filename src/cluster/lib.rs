@@ -158,6 +158,7 @@ pub mod change;
 pub mod cli;
 pub mod clients;
 pub mod copies;
+pub mod damage;
 mod deprecated;
 pub mod election;
 pub mod entries;

@@ -3,6 +3,7 @@
 //! The replication thread produces it, and the admin port shows it.
 
 use crate::clients::NodeClients;
+use crate::damage::Findings;
 use crate::entries::Table;
 use crate::map::Map;
 use crate::registry::Found;
@@ -49,6 +50,7 @@ pub struct Report {
     pub catches_up: bool,
     /// When it was told to stop, in milliseconds since 1970, if it waits for the other nodes before it does.
     pub stops_since_ms: Option<u64>,
+    pub findings: Findings,
 }
 
 /// The progress of copying slots from one primary.

@@ -63,6 +63,7 @@ async fn save(hub: Rc<Hub>) -> Result<(), String> {
     hub.saves.end(&made, now_ms() / 1000);
     match made {
         Ok(path) => {
+            hub.cores.published.damage.note_backup(now_ms());
             tracing::info!(path = %path.display(), "a backup was made");
             Ok(())
         }
@@ -70,6 +71,15 @@ async fn save(hub: Rc<Hub>) -> Result<(), String> {
             tracing::error!(why, "a backup could not be made");
             Err(why)
         }
+    }
+}
+
+/// Publishes the time of the last backup from before the start.
+pub async fn recall_last(hub: Rc<Hub>) {
+    let (dir, node) = (dumps(&hub), hub.cores.node.run_id.clone());
+    match blocking(move || dir.newest_ms(&node)).await {
+        Ok(at_ms) => hub.cores.published.damage.note_backup(at_ms.unwrap_or(0)),
+        Err(why) => tracing::warn!(why, "the age of the last backup is not known"),
     }
 }
 

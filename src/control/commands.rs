@@ -4,7 +4,7 @@
 use crate::backup;
 use crate::cluster::answer_shared;
 use crate::codis;
-use crate::damage;
+use crate::damage::{self, Comparer};
 use crate::hub::Hub;
 use crate::migrate;
 use crate::primary::waits::Wait;
@@ -23,7 +23,7 @@ use haypile_engine::scheduler::messages::{
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
+pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
     let changes = matches!(
         ask,
         ReplicationRequest::Follow { .. }
@@ -62,7 +62,7 @@ pub fn run(hub: &Rc<Hub>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
             return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
         }
         ReplicationRequest::Damage(args) => {
-            return later(hub, from, ticket, |hub| async move { damage::answer(&hub, &args).await });
+            return later(hub, from, ticket, |hub| damage::answer(hub, comparer.clone(), args));
         }
         ReplicationRequest::Shared(request) => {
             return later(hub, from, ticket, |hub| async move { ask_shared(&hub, request).await });

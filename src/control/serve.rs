@@ -5,7 +5,7 @@ use crate::codis;
 use crate::common::connections::connect_there;
 use crate::common::cores::Received;
 use crate::common::wire::Wire;
-use crate::damage;
+use crate::damage::{self, Comparer};
 use crate::failover::recovery::Recovery;
 use crate::hub::Hub;
 use crate::primary::link;
@@ -38,8 +38,9 @@ pub async fn run(hub: Rc<Hub>, bell: Doorbell, archive: Option<ArchiveRequests>)
         tokio::task::spawn_local(backup::for_archive(hub.clone(), requests));
     }
     tokio::task::spawn_local(disks::run(hub.clone()));
-    damage::start(&hub);
-    hub.serve(bell).await
+    tokio::task::spawn_local(backup::recall_last(hub.clone()));
+    let comparer = damage::start(&hub);
+    hub.serve(bell, &comparer).await
 }
 
 impl Hub {
@@ -83,7 +84,7 @@ impl Hub {
     }
 
     /// Moves messages and ticks until the process stops.
-    async fn serve(self: &Rc<Self>, bell: Doorbell) -> io::Result<()> {
+    async fn serve(self: &Rc<Self>, bell: Doorbell, comparer: &Rc<Comparer>) -> io::Result<()> {
         let alarm = Alarm::new(bell)?;
         let mut next_tick = Instant::now();
         let (mut ends_by, mut leaves) = (None, false);
@@ -93,7 +94,7 @@ impl Hub {
             || self.has_busy_cores(&mut ends_by)
         {
             for received in self.cores.receive() {
-                self.take(received);
+                self.take(received, comparer);
             }
             if self.cores.shared.is_leaving() && !std::mem::replace(&mut leaves, true) {
                 self.leave();
@@ -117,9 +118,9 @@ impl Hub {
         Ok(())
     }
 
-    fn take(self: &Rc<Self>, received: Received) {
+    fn take(self: &Rc<Self>, received: Received, comparer: &Rc<Comparer>) {
         match received {
-            Received::Request { from, ticket, ask } => commands::run(self, from, ticket, ask),
+            Received::Request { from, ticket, ask } => commands::run(self, comparer, from, ticket, ask),
             Received::Replica(moving) => self.attach(*moving),
             Received::Link { core, link, peer } => {
                 let (cores, cluster) = (self.cores.clone(), self.cluster.clone());
@@ -232,6 +233,8 @@ impl Hub {
     }
 
     fn tick(&self) {
+        let base_ms = self.cores.node.archive.lock().base_ms;
+        self.cores.published.damage.note_backup(base_ms);
         self.replicas.tick();
         self.upstream.show();
         let synced =

@@ -91,6 +91,10 @@ impl fmt::Display for Server {
 }
 
 impl Named {
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
     pub fn server(&self) -> Result<Server, String> {
         match &self.uri {
             Some(uri) => self.access.server(uri),

@@ -4,7 +4,7 @@ mod cluster;
 mod pages;
 
 use crate::server;
-use crate::tools::{backup, capture, check, forget_disk, migrate, salvage, top, tune};
+use crate::tools::{backup, capture, check, forget_disk, migrate, salvage, scrub, top, tune};
 use clap::{Command, CommandFactory};
 use haypile_base::config;
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ struct Subcommand {
     run: fn(&mut dyn Iterator<Item = OsString>) -> ExitCode,
 }
 
-const SUBCOMMANDS: [Subcommand; 15] = [
+const SUBCOMMANDS: [Subcommand; 16] = [
     Subcommand {
         name: "server",
         what: "serve; also what runs when nothing is named",
@@ -62,6 +62,12 @@ const SUBCOMMANDS: [Subcommand; 15] = [
         what: "bring the files of a Redis or Pika into a server",
         options: migrate::import::Options::command,
         run: |args| migrate::import::main(args),
+    },
+    Subcommand {
+        name: "scrub",
+        what: "have a running node or cluster verify its data and compare its copies",
+        options: scrub::Options::command,
+        run: |args| scrub::main(args),
     },
     Subcommand {
         name: "check",

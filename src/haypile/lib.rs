@@ -22,6 +22,7 @@
 //! | `tools::check` | `haypile check`: examines a data directory offline | executors, commands |
 //! | `tools::capture` | `haypile binlog`: prints records as JSON lines | executors, commands |
 //! | `tools::backup` | `haypile backup` and `haypile restore` | how a node makes a backup |
+//! | `tools::scrub` | `haypile scrub`: starts scrubs, and reports their results | how a server runs |
 //! | `tools::forget_disk` | `haypile forget-disk`: gives up a disk that is lost | how a server runs |
 //! | `tools::tune` | `haypile tune`: checks the settings of the host | how a server runs |
 //! | `tools::top` | `haypile top`: shows a running server | the server's internals |

@@ -216,7 +216,7 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     let mut page = Page::open(&primary);
     page.says("This node works.");
     let text = page.says("This node has no replicas.");
-    assert!(text.contains("none since the start") && !text.contains("What each node does"), "{text}");
+    assert!(text.contains("none so far") && !text.contains("What each node does"), "{text}");
     let rows = page.rows("Latency");
     assert!(rows.iter().any(|row| row[0] == "set" && row[1] == "2,000"), "{rows:?}");
     assert!(page.rows("Slow commands").len() > 1);
@@ -242,7 +242,7 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     eventually("it follows", || is_up(&replica));
     page.says(name);
     assert_eq!(client.ask("SAVE"), Value::ok());
-    eventually("the backup is shown", || !page.text().contains("none since the start"));
+    eventually("the backup is shown", || !page.text().contains("none so far"));
     page.fits("node");
     let mut following = Page::open(&replica);
     following.says("This node works.");

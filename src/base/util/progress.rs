@@ -26,14 +26,20 @@ pub struct Progress {
 impl Progress {
     /// `total` is in bytes, if it is known.
     pub fn new(what: &'static str, total: Option<u64>) -> Progress {
-        let total = total.filter(|total| *total > 0);
-        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()).with_prefix(what);
+        let progress = Progress { what, bar, began: Instant::now(), due: Mutex::new(FIRST_LINE) };
+        progress.set_total(total.unwrap_or(0));
+        progress
+    }
+
+    /// For work whose size becomes known later. 0 means that it is not known.
+    pub fn set_total(&self, total: u64) {
+        let (bar, total) = (&self.bar, Some(total).filter(|total| *total > 0));
         let known = if total.is_some() { " of {binary_total_bytes}, {percent} %" } else { "" };
         let left = if total.is_some() { ", {eta} left" } else { "" };
         let style = format!("{{prefix}}: {{binary_bytes}}{known}, {{binary_bytes_per_sec}}{left}");
         bar.set_style(ProgressStyle::with_template(&style).expect("the template is right"));
-        bar.set_prefix(what);
-        Progress { what, bar, began: Instant::now(), due: Mutex::new(FIRST_LINE) }
+        total.into_iter().for_each(|total| bar.set_length(total));
     }
 
     /// This many bytes more are done.

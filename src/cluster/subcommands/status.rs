@@ -4,12 +4,14 @@
 use super::set::warning;
 use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
+use crate::damage::{DamagedCopies, FINDINGS, Findings};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use dial::access::Server;
 use dial::client::Failure;
+use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
 use haypile_base::slot::set::{self, TableSlots};
 use std::collections::BTreeMap;
@@ -19,7 +21,7 @@ use std::time::Duration;
 
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Prints the status. Fails if the primary of any slot does not answer.
+/// Prints the status. Fails if the primary of any slot does not answer, or if copies are damaged or differ.
 pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
     let (text, all_served) = status(of)?;
     print!("{text}");
@@ -44,9 +46,12 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     }
     let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
     let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
-    let mut reports = Vec::new();
+    let (mut reports, mut findings) = (Vec::new(), BTreeMap::new());
     // The reports of nodes that do not answer may be out of date.
     for (id, _) in nodes.iter().filter(|(_, (_, answers))| *answers) {
+        let there =
+            found.get(&format!("{FINDINGS}{id}")).map(|there| from_json("a node's damage", &there.value));
+        findings.insert(&**id, there.transpose()?.unwrap_or_default());
         if let Some(report) = found.get(&format!("{REPORTS}{id}")) {
             reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
         }
@@ -56,7 +61,72 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
         reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
         reports.extend(table.as_ref().and_then(|table| warning(map.topology(), table, &entries)));
     }
-    Ok(shown(&nodes, table.as_ref(), map.as_ref(), &reports))
+    reports.extend(ages(&nodes, &findings));
+    let (mut text, all_served) = shown(&nodes, table.as_ref(), map.as_ref(), &reports);
+    let damage = map.map_or_else(Vec::new, |map| damage(&nodes, &findings, &map));
+    if !damage.is_empty() {
+        text.push_str(&format!("\n{}\n", damage.join("\n")));
+    }
+    Ok((text, all_served && damage.is_empty()))
+}
+
+/// The ages of each node's last scrub and backup, once any node has had either.
+fn ages(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>) -> Vec<String> {
+    let age = |at_s: u64| match (now_ms() / 1000).saturating_sub(at_s) / 60 {
+        _ if at_s == 0 => "none".to_owned(),
+        minutes @ ..120 => format!("{minutes} min ago"),
+        minutes @ ..2880 => format!("{} hours ago", minutes / 60),
+        minutes => format!("{} days ago", minutes / 1440),
+    };
+    let line = |(id, of): (&&str, &Findings)| {
+        format!(
+            "last scrub of {}: {}; last good backup: {}",
+            nodes[*id].0,
+            age(of.scrubbed_s),
+            age(of.backed_up_s)
+        )
+    };
+    let any = findings.values().any(|of| of.scrubbed_s > 0 || of.backed_up_s > 0);
+    findings.iter().filter(|_| any).map(line).collect()
+}
+
+/// Names the copies that are damaged or differ, and what comes next.
+fn damage(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>, map: &Map) -> Vec<String> {
+    let everywhere = DamagedCopies(findings.iter().map(|(id, of)| (*id, of)).collect()).everywhere(map);
+    let mut lines = Vec::new();
+    for (id, Findings { damaged, differing, unreplaced_files, .. }) in findings {
+        let address = &nodes[*id].0;
+        let led =
+            set::of(set::each(&everywhere).filter(|(table, slot)| map.group(*table, *slot).primary == *id));
+        let [led, damaged, differing] =
+            [&led, &set::without(damaged, &everywhere), differing].map(set::shown_all);
+        if *unreplaced_files > 0 {
+            lines.push(format!(
+                "{address} has damaged files that it has not replaced: INFO damage there says why"
+            ));
+        }
+        if !damaged.is_empty() {
+            lines.push(format!(
+                "slots {damaged} are damaged on {address}: it fetches what is lost from another copy"
+            ));
+        }
+        if !led.is_empty() {
+            let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+            lines.push(format!(
+                "all copies of slots {led} are damaged, and nothing is deleted. If they do not heal each other, \
+                 restore a backup, or keep what is readable with `haypile salvage -h {host} -p {port}`"
+            ));
+        }
+        if !differing.is_empty() {
+            lines.push(format!("slots {differing} on {address} differ from another copy"));
+        }
+    }
+    if findings.values().any(|of| !of.differing.is_empty()) {
+        lines.push(
+            "replace the copy that you distrust with `haypile scrub --recopy SLOTS` on its node".into(),
+        );
+    }
+    lines
 }
 
 fn answers(node: &Server) -> bool {

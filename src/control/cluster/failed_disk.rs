@@ -33,6 +33,12 @@ pub fn has_lost_records(cluster: &Cluster) -> bool {
         || !cluster.cores.failed_slots().is_empty()
 }
 
+/// Must precede discarding copies on purpose, while their links are ended. The node then votes as after a disk's failure.
+pub async fn note_lost_records(cluster: &Cluster) -> Result<(), String> {
+    cluster.stored.borrow_mut().whole = format!("{SEPARATOR}failed");
+    cluster.persist().await
+}
+
 /// The slots that this node leads and that other members must take over: those on a failed disk, and with them all of a
 /// table that has one primary.
 fn to_give_up(cluster: &Cluster) -> TableSlots {

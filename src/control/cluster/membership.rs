@@ -3,8 +3,8 @@
 //!
 //! Any failure before the new map is written leaves the old members in place.
 
-use super::Cluster;
 use super::hand_over::commit;
+use super::{Cluster, damage};
 use crate::primary::attached::AttachedReplica;
 use crate::slots::change::Change;
 use crate::slots::moves::ClusterControl;
@@ -48,7 +48,15 @@ pub async fn run(cluster: Rc<Cluster>) {
         let (began, mut has_failed) = (Instant::now(), false);
         let mut hindrances = waiting(&cluster);
         let epoch = cluster.epoch();
-        for changed in all_due(&cluster) {
+        let mut changes = all_due(&cluster);
+        let held = damage::hold_back(&cluster, &mut changes);
+        if !held.is_empty() {
+            hindrances.push(format!(
+                "slots {} do not move until their damaged copies are healed",
+                set::shown_all(&held)
+            ));
+        }
+        for changed in changes {
             let slots = set::shown_all(&set::of(changed.keys().copied()));
             match change_members(&cluster, epoch, changed).await {
                 Ok(()) => {

@@ -25,7 +25,8 @@ mod balancing;
 mod client_ports;
 pub mod copies;
 mod copy_rate;
-mod failed_disk;
+mod damage;
+pub mod failed_disk;
 mod hand_over;
 mod heartbeats;
 mod manager;
@@ -388,7 +389,7 @@ impl Cluster {
         let was_unsynced = || unsynced::may_have_run(&self.cores.config(), &self.stored.borrow().whole);
         let is_lossy = rebooted && self.cores.consensus_level() > 0 && was_unsynced()
             || failed_disk::has_lost_records(self);
-        Vote::new(self.boot_id.clone(), is_lossy, asked)
+        Vote { damaged: damage::for_vote(self), ..Vote::new(self.boot_id.clone(), is_lossy, asked) }
     }
 
     async fn persist(&self) -> Result<(), String> {

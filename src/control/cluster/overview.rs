@@ -3,7 +3,7 @@
 pub(super) mod clients;
 mod presence;
 
-use super::Cluster;
+use super::{Cluster, damage};
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Fsync;
 use haypile_base::disk_budget::DiskBudget;
@@ -221,6 +221,7 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
         usage: Some(usage),
         catches_up: links.iter().any(|(of, _)| of.link == Link::Connected && of.complete && !of.caught_up),
         stops_since_ms: cluster.cores.node.overview.stops_since_ms(),
+        findings: damage::findings(cluster),
     }
 }
 

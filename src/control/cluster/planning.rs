@@ -10,6 +10,7 @@ use haypile_base::slot::set;
 use haypile_base::util::progress::size;
 use haypile_cluster::balance::ANNOUNCEMENTS;
 use haypile_cluster::change::{Event, EventLog, next_epoch, write};
+use haypile_cluster::damage::FINDINGS;
 use haypile_cluster::entries::{
     CLIENT_PORTS, EVENTS, Entry, NODES, PLACEMENT_REQUESTS, REPORTS, SILENT, SPACES, silent, time_shown,
     to_json,
@@ -41,7 +42,7 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
     let has_slots = |id: &String| !map.copied_by(id).is_empty() || !map.joined_by(id).is_empty();
     for id in since.keys().filter(|id| state(id) == NodeState::Gone && !has_slots(id)) {
         // Forget the node. It can join again later.
-        for key in [NODES, REPORTS, SPACES, ANNOUNCEMENTS, CLIENT_PORTS] {
+        for key in [NODES, REPORTS, SPACES, ANNOUNCEMENTS, CLIENT_PORTS, FINDINGS] {
             cluster.registry.remove(&format!("{key}{id}")).await.map_err(|error| error.to_string())?;
         }
     }

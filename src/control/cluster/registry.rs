@@ -4,7 +4,7 @@
 
 use super::manager::{self, Manager};
 use super::{
-    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, failed_disk, heartbeats, membership, overview,
+    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, damage, failed_disk, heartbeats, membership, overview,
     shard_balance, shared,
 };
 use haypile_base::clock::boot_ms;
@@ -214,6 +214,7 @@ impl Poller {
 
     /// Writes to the registry what this node is doing and waiting for, for operators.
     async fn report(&mut self, found: &All) -> Result<(), String> {
+        damage::announce(&self.cluster, found).await?;
         let hindrances = self.cluster.hindrances.borrow().clone();
         let of_registry = self.cluster.registry.troubles();
         let mut lines =

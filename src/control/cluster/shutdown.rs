@@ -3,7 +3,7 @@
 //! Slots that no replica can take over in time stay as they are.
 
 use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
-use super::{Cluster, PEER_WAIT, balancing};
+use super::{Cluster, PEER_WAIT, balancing, damage};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::layout::collector;
@@ -110,8 +110,8 @@ fn own_groups<'m>(cluster: &Cluster, map: &'m Map) -> Vec<(&'m ReplicaGroup, &'m
 }
 
 /// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
-/// nearly caught up and leads the fewest slots. The groups of a table with the layout `single` stay together,
-/// and go to the member that leads the fewest such tables.
+/// nearly caught up, has the least damage and leads the fewest slots. The groups of a table with the layout `single`
+/// stay together, and go to the member that leads the fewest such tables.
 fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
     let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
     let Some(map) = &stored.map else { return BTreeMap::new() };
@@ -138,7 +138,9 @@ fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<S
         // A node that is being drained would have to pass the slots on again.
         let rank = |node: &&&str| {
             let leads = leads.get(&(**node, is_single)).copied().unwrap_or(0);
-            (Some(**node) != collector, leaving.contains(**node), leads)
+            let damaged: usize =
+                together.iter().map(|(_, slots)| damage::count_on(cluster, node, table, slots)).sum();
+            (Some(**node) != collector, damaged, leaving.contains(**node), leads)
         };
         let Some(next) = boot_ids.keys().filter(may).min_by_key(rank).copied() else { continue };
         *leads.entry((next, is_single)).or_default() += if is_single { 1 } else { count };

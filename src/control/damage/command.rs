@@ -1,14 +1,17 @@
 //! HAYPILE-DAMAGE, which other nodes and the tools `scrub` and `salvage` send.
 
-use super::{fetch, salvage};
+use super::compare::{self, Comparer};
+use super::{fetch, recopy, salvage};
 use crate::hub::Hub;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::set;
+use std::rc::Rc;
 
 /// `args` begin with the subcommand.
-pub async fn answer(hub: &Hub, args: &[Bytes]) -> Reply {
+pub async fn answer(hub: Rc<Hub>, comparer: Rc<Comparer>, args: Vec<Bytes>) -> Reply {
+    let hub = &*hub;
     let Some((name, args)) = args.split_first() else { return Reply::Error(ClientError::SYNTAX) };
     let answered = match (&name.to_ascii_lowercase()[..], args) {
         (b"status", []) => Ok(status(hub)),
@@ -17,6 +20,8 @@ pub async fn answer(hub: &Hub, args: &[Bytes]) -> Reply {
             Ok(Reply::Ok)
         }
         (b"fetch", _) => fetch::answer(&hub.cores, args).await,
+        (b"compare", [request]) => compare::answer(&comparer, request).await.map(Reply::bulk),
+        (b"recopy", [slots]) => recopy::run(hub, slots).await.map(|()| Reply::Ok),
         (b"list", []) => salvage::list(hub).await,
         (b"salvage", [_, ..]) => salvage::give_up(hub, args).await,
         _ => return Reply::Error(ClientError::SYNTAX),

@@ -6,28 +6,35 @@
 //! 3. Just these are fetched from another copy (`heal.rs`, `fetch.rs`, `window.rs`). No role changes and no client waits.
 //!    If no node has them, they come from the archive (`archive.rs`).
 //! 4. Without another copy, the operator gives them up (`salvage.rs`).
+//!
+//! Copies that differ without a bad block are only reported (`compare.rs`), and the operator chooses (`recopy.rs`).
 
 mod archive;
 mod command;
+mod compare;
 mod contain;
 mod fetch;
 mod heal;
 mod logs;
 mod pace;
+mod recopy;
 mod salvage;
 mod scrub;
 mod shard;
 mod window;
 
 pub use command::answer;
+pub use compare::Comparer;
 
 use crate::hub::Hub;
 use std::rc::Rc;
 use tokio::task::spawn_local;
 
 /// Starts the tasks, which run until the process ends.
-pub fn start(hub: &Rc<Hub>) {
+pub fn start(hub: &Rc<Hub>) -> Rc<Comparer> {
+    let comparer = Rc::new(Comparer::new(hub.cores.clone(), hub.replicas.clone()));
     spawn_local(contain::run(hub.clone()));
     spawn_local(heal::run(hub.clone()));
-    spawn_local(scrub::run(hub.clone()));
+    spawn_local(scrub::run(hub.clone(), comparer.clone()));
+    comparer
 }

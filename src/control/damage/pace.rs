@@ -14,6 +14,9 @@ use tokio::time::timeout;
 /// How soon another rate takes effect.
 const RATE_EVERY: Duration = Duration::from_millis(250);
 
+/// The threads that share the rate: a node also reads for the comparisons of its primaries.
+static READERS: AtomicU64 = AtomicU64::new(0);
+
 /// `work` calls the function that it gets with the bytes that it has read since the last call. That sleeps, and fails once
 /// nobody waits for the result.
 pub async fn run<T: Send + 'static>(
@@ -25,16 +28,20 @@ pub async fn run<T: Send + 'static>(
         (oneshot::channel(), cores.published.clone(), rate.clone());
     let read = move || {
         give_way(limits::COPY_NICE);
+        READERS.fetch_add(1, Relaxed);
         let mut last = Instant::now();
         let done = work(&mut |bytes| {
             if let Some((done, all)) = &mut published.damage.lock().scrub.progress {
                 *done = (*done + bytes).min(*all);
             }
-            let due = Duration::from_secs_f64(bytes as f64 / per_second.load(Relaxed) as f64);
+            let due = Duration::from_secs_f64(
+                (bytes * READERS.load(Relaxed)) as f64 / per_second.load(Relaxed) as f64,
+            );
             thread::sleep(due.saturating_sub(last.elapsed()));
             last = Instant::now();
             if sender.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
         });
+        READERS.fetch_sub(1, Relaxed);
         // The server may be stopping.
         let _ = sender.send(done);
     };

@@ -1,6 +1,7 @@
 //! Verifies all files of the node from time to time, shard after shard and in the order of their numbers. A file that is
 //! compacted before its turn has been read by that compaction.
 
+use super::compare::Comparer;
 use super::shard::{self, on_store};
 use super::{contain, logs, pace};
 use crate::common::blocking::blocking;
@@ -34,14 +35,17 @@ struct Saved {
     next: Option<(u16, u64)>,
 }
 
-pub async fn run(hub: Rc<Hub>) {
+pub async fn run(hub: Rc<Hub>, comparer: Rc<Comparer>) {
     let (cores, report) = (&hub.cores, &hub.cores.published.damage);
     let mut saved = recall(cores).await;
     report.lock().scrub.ended_ms = saved.ended_ms;
     loop {
         let every_ms = u64::from(cores.config().scrub_hours) * HOUR_MS;
         let is_due = every_ms > 0 && saved.next.is_none() && now_ms().abs_diff(saved.begun_ms) >= every_ms;
-        if std::mem::take(&mut report.lock().scrub.is_wanted) || is_due {
+        if report.lock().scrub.is_wanted || is_due {
+            // In one step, or INFO could show that it has ended.
+            let scrub = &mut report.lock().scrub;
+            (scrub.is_wanted, scrub.progress, scrub.error) = (false, Some((0, 0)), String::new());
             saved = Saved { begun_ms: now_ms(), next: Some((0, 0)), ..saved };
         }
         if saved.next.is_none() {
@@ -50,7 +54,7 @@ pub async fn run(hub: Rc<Hub>) {
         }
         report.lock().scrub.progress = Some((0, 0));
         save(cores, &saved).await;
-        let why = scrub(&hub, &mut saved).await.err().unwrap_or_default();
+        let why = scrub(&hub, &comparer, &mut saved).await.err().unwrap_or_default();
         if std::mem::replace(&mut report.lock().scrub.error, why.clone()) != why && !why.is_empty() {
             tracing::warn!(why, "the scrub cannot go on, and is tried again");
         }
@@ -98,7 +102,7 @@ async fn list(cores: &Cores, shard: ShardId) -> Result<BTreeMap<u64, (PathBuf, u
 }
 
 /// Goes on until the scrub has ended, or another is wanted.
-async fn scrub(hub: &Hub, saved: &mut Saved) -> Result<(), String> {
+async fn scrub(hub: &Hub, comparer: &Comparer, saved: &mut Saved) -> Result<(), String> {
     let (cores, report) = (&hub.cores, &hub.cores.published.damage);
     let mut all = Vec::new();
     for shard in shard::working(cores) {
@@ -125,6 +129,11 @@ async fn scrub(hub: &Hub, saved: &mut Saved) -> Result<(), String> {
             saved_at = Instant::now();
             save(cores, saved).await;
         }
+    }
+    save(cores, saved).await;
+    comparer.run().await;
+    if report.lock().scrub.is_wanted {
+        return Ok(());
     }
     (saved.ended_ms, saved.next) = (now_ms(), None);
     save(cores, saved).await;

@@ -6,6 +6,7 @@
 //! tells the replica.
 
 use crate::common::cores::Cores;
+use crate::common::peer_damage::damaged_slots;
 use crate::primary::attached::AttachedReplica;
 use crate::primary::replicas::Replicas;
 use crate::replica::discard::Discard;
@@ -20,12 +21,14 @@ use haypile_replication::protocol::status::{Failover as Stage, Link, PrimaryLink
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How often it is checked whether a replica has caught up.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 /// The delay between two attempts to reach the chosen replica.
 const TRY_EVERY: Duration = Duration::from_millis(100);
+/// How long a replica may take to say whether it is damaged, and how long a damaged one lets the others go first.
+const GOOD_COPY_WAIT: Duration = Duration::from_secs(1);
 
 const ABORTED: &str = "it was aborted";
 
@@ -234,6 +237,12 @@ impl Failover {
         tracing::info!(host, port, "failing over: the replica is to take over");
     }
 
+    /// Whether the replica says that it has no damage.
+    async fn is_good(&self, Target { host, port, .. }: &Target) -> bool {
+        let slots = timeout(GOOD_COPY_WAIT, damaged_slots(&self.cores.config(), host, *port)).await;
+        matches!(slots, Ok(Ok(slots)) if slots.is_empty())
+    }
+
     /// Waits until a replica has everything, with no write in progress.
     async fn wait_for_target(
         &self,
@@ -241,18 +250,27 @@ impl Failover {
         wanted: Option<&Target>,
         until_ms: u64,
     ) -> Result<Target, String> {
+        let (mut damaged, good_until_ms) =
+            (Vec::new(), until_ms.min(steady_after(GOOD_COPY_WAIT.as_millis() as u64)));
         loop {
             if self.state() == State::Aborted {
                 return Err(ABORTED.into());
             }
+            let now_ms = steady_ms();
             if let Some(ends) = self.cores.quiet_ends().await {
-                let have = self.replicas.with(&ends);
+                let mut have = self.replicas.with(&ends);
+                let has_choice =
+                    plan.to.is_none() && self.replicas.nodes().len() > 1 && now_ms < good_until_ms;
+                have.retain(|replica| !has_choice || !damaged.contains(&replica.node));
                 let chosen = have.iter().find(|replica| plan.to.as_ref().is_none_or(|to| is_at(replica, to)));
                 if let Some(target) = chosen.and_then(Target::new) {
-                    return Ok(target);
+                    if !has_choice || self.is_good(&target).await {
+                        return Ok(target);
+                    }
+                    damaged.push(Some(target.node));
                 }
             }
-            if steady_ms() >= until_ms {
+            if now_ms >= until_ms {
                 return match (wanted, plan.force) {
                     (Some(target), true) => {
                         tracing::warn!("the replica takes over with what it has");

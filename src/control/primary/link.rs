@@ -5,6 +5,7 @@ use super::attached::AttachedReplica;
 use super::committed::{self, FirstBeat};
 use super::context::PrimaryContext;
 use super::failed_disk;
+use super::hold::unless_held;
 use super::{lost_slots, replica_list};
 use crate::common::cores::Answer;
 use crate::common::earlier_releases::EarlierReplica;
@@ -232,7 +233,8 @@ impl ReplicaLink {
                     changed.expect("the link holds the sender");
                     self.offer_slots(self.machine.node());
                 }
-                messages = relayed.recv() => self.relay(&messages.expect("the link holds the sender")),
+                // A message must not overtake the records before it.
+                messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(&messages),
                 _ = tick.tick() => {
                     self.machine.set_timeout(self.context.cores.silence_max_ms());
                     self.handle(Event::Tick { now_ms: steady_ms() });
@@ -313,7 +315,7 @@ impl ReplicaLink {
     fn check_logs(&mut self) {
         let mut has_grown = false;
         for shard in self.context.cores.shards() {
-            let lsn = self.context.cores.published_upto(shard);
+            let lsn = self.context.replicas.sendable_upto(shard);
             let known = &mut self.published[usize::from(shard.0)];
             if *known != lsn {
                 (*known, has_grown) = (lsn, true);

@@ -9,6 +9,7 @@ pub(crate) mod attached;
 mod committed;
 pub(crate) mod context;
 pub(crate) mod failed_disk;
+pub(crate) mod hold;
 pub(crate) mod lag;
 pub(crate) mod link;
 pub(crate) mod log_tail;

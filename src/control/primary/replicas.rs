@@ -72,6 +72,8 @@ pub struct Replicas {
     pub damaged: RefCell<Vec<PathBuf>>,
     /// A move of slots to another shard needs this log from here on.
     needed_by_move: Cell<Option<(ShardId, Lsn)>>,
+    /// No link sends this log beyond this LSN (`hold.rs`).
+    held: Cell<Option<(ShardId, Lsn)>>,
     /// The cached tails of the logs, by shard. They exist from when a second replica attaches until the last
     /// has left, since a single replica would gain nothing from them.
     pub log_tails: RefCell<Option<Vec<LogTail>>>,
@@ -101,6 +103,7 @@ impl Replicas {
             seen: Cell::default(),
             timed_checks: Cell::default(),
             needed_by_move: Cell::default(),
+            held: Cell::default(),
             log_tails: RefCell::default(),
             copies: SharedCopies::default(),
             counts: Counts::default(),
@@ -110,6 +113,21 @@ impl Replicas {
 
     pub fn is_empty(&self) -> bool {
         self.attached.borrow().is_empty()
+    }
+
+    /// The links may send the shard's log up to this LSN.
+    pub fn sendable_upto(&self, shard: ShardId) -> Lsn {
+        let published = self.cores.published_upto(shard);
+        self.held.get().filter(|(held, _)| *held == shard).map_or(published, |(_, upto)| upto.min(published))
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.held.get().is_some()
+    }
+
+    pub(super) fn set_held(&self, held: Option<(ShardId, Lsn)>) {
+        self.held.set(held);
+        self.attached.borrow().iter().for_each(|(_, of)| of.growth.notify_one());
     }
 
     /// The attached haypile replicas, without change captures and Redis replicas.

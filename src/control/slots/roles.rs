@@ -339,7 +339,7 @@ impl Roles {
     }
 
     /// Ends the links whose slots change.
-    async fn end_links(&self, next: &Assignment, discard: &TableSlots) {
+    pub async fn end_links(&self, next: &Assignment, discard: &TableSlots) {
         let wanted = self.wanted(next);
         self.keep_links(|name, of| wanted.get(name) == Some(&of.slots) && !set::meet(&of.slots, discard))
             .await;

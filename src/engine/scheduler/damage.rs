@@ -1,6 +1,7 @@
 //! What a node knows about damage in its files. The replication thread writes it, and no command on keys reads it.
 
-use haypile_base::slot::set::TableSlots;
+use haypile_base::slot::set::{self, TableSlots};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Clone, Debug, Default)]
@@ -17,9 +18,27 @@ pub struct DamageReport {
     pub damaged_files: u64,
     pub healed_ranges: u64,
     pub scrub: ScrubReport,
+    pub copies: CopiesReport,
+    /// The time of the last good backup or base of the archive, also before the start. 0: none.
+    pub backed_up_ms: u64,
 }
 
 impl DamageReport {
+    /// Why damage remains. Empty if none does, or nothing has been tried yet.
+    pub fn why_damaged(&self) -> &str {
+        if self.unreplaced_files > 0 { &self.why_unreplaced } else { &self.why_unhealed }
+    }
+
+    /// The word that INFO shows.
+    pub fn scrub_state(&self) -> &'static str {
+        match self.scrub.progress {
+            _ if self.scrub.is_wanted => "starting",
+            Some(_) if self.copies.is_under_way => "comparing",
+            Some(_) => "verifying",
+            None => "idle",
+        }
+    }
+
     pub fn is_damaged(&self) -> bool {
         !self.slots.is_empty() || self.unreplaced_files > 0
     }
@@ -38,6 +57,28 @@ pub struct ScrubReport {
     pub error: String,
 }
 
+/// What comparing this node's copies with those of other nodes has found.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct CopiesReport {
+    /// By the address of the other node: slots that have other data there, at the same position.
+    pub differing: BTreeMap<String, TableSlots>,
+    /// In the current or last scrub: the slots that were compared with all replicas, and those that were not.
+    pub compared: u64,
+    pub uncompared: u64,
+    /// Why the last of them was not.
+    pub error: String,
+    /// The size of these slots in the files.
+    pub bytes: u64,
+    pub is_under_way: bool,
+}
+
+impl CopiesReport {
+    pub fn differing_slots(&self) -> TableSlots {
+        self.differing.values().fold(TableSlots::new(), |all, slots| set::union(&all, slots))
+    }
+}
+
 #[derive(Default)]
 pub struct SharedDamage(Mutex<DamageReport>);
 
@@ -48,6 +89,15 @@ impl SharedDamage {
 
     pub fn lock(&self) -> MutexGuard<'_, DamageReport> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn change_copies(&self, change: impl FnOnce(&mut CopiesReport)) {
+        change(&mut self.lock().copies);
+    }
+
+    pub fn note_backup(&self, at_ms: u64) {
+        let last_ms = &mut self.lock().backed_up_ms;
+        *last_ms = at_ms.max(*last_ms);
     }
 
     pub fn request_scrub(&self) {

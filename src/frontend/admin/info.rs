@@ -3,6 +3,7 @@
 //! The lines are written in `info/sections.rs`, `info/disks.rs` and `info/replication.rs`. Nothing here waits for a disk or
 //! counts keys.
 
+mod damage;
 mod disks;
 mod figures;
 mod replication;

@@ -2,10 +2,12 @@
 
 use super::disks::DiskFigures;
 use super::node::Node;
-use haypile_base::slot::set;
-use haypile_cluster::map::nodes_for;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_cluster::damage::{DamagedCopies, Findings};
+use haypile_cluster::map::{Map, nodes_for};
 use haypile_cluster::member::LEASE_GRANT_MS;
 use haypile_cluster::overview::{Overview, SeenNode};
+use haypile_engine::scheduler::damage::DamageReport;
 use haypile_replication::archive::status::Activity;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
 use serde::Serialize;
@@ -122,8 +124,10 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
         let wanted = wanted.get(&*seen.id).copied().unwrap_or_default();
         unserved += of_present(seen, wanted, map.epoch(), &mut problems);
     }
+    problems.extend(of_copies(overview, map, now_ms));
     let total = set::count(&map.all());
     let sentence = match (unserved, silent.len()) {
+        (0, _) if problems.iter().any(|of| of.id.starts_with("damage")) => "Data is damaged.".to_owned(),
         (0, 0) if problems.is_empty() => format!("All {total} slots are served, and every node is there."),
         (0, 0) => format!("All {total} slots are served."),
         (0, missing) => {
@@ -135,6 +139,68 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
         (unserved, _) => format!("{unserved} of {total} slots are not served now."),
     };
     Health::of(sentence, problems)
+}
+
+const HEALS: &str = "The lost keys answer errors there, until they are fetched from another copy.";
+const SALVAGE: &str =
+    "Unless another copy heals that, restore a backup, or keep what is readable with `haypile salvage`.";
+
+/// The copies of a cluster that are damaged or differ.
+fn of_copies(overview: &Overview, map: &Map, now_ms: u64) -> Vec<Problem> {
+    let heard = overview.nodes.iter().filter(|seen| !is_silent(seen, now_ms));
+    let heard: Vec<_> = heard.filter_map(|seen| Some((seen, &seen.report.as_ref()?.findings))).collect();
+    let everywhere = DamagedCopies(heard.iter().map(|(seen, of)| (&*seen.id, *of)).collect()).everywhere(map);
+    let mut problems = Vec::new();
+    if !everywhere.is_empty() {
+        let what = format!("All copies of {} are damaged.", count(set::count(&everywhere), "slot"));
+        problems.push(problem("damage".into(), State::Bad, what, format!("Nothing is deleted. {SALVAGE}")));
+    }
+    for (seen, Findings { damaged, unreplaced_files, differing, .. }) in heard {
+        let node = format!("Node {}", seen.address);
+        problems.extend(of_damage(&node, &set::without(damaged, &everywhere), *unreplaced_files, HEALS));
+        problems.extend(of_differing(&node, differing));
+    }
+    problems
+}
+
+fn of_damage(node: &str, slots: &TableSlots, files: u64, doing: &str) -> Option<Problem> {
+    let what = match (set::count(slots), files) {
+        (0, 0) => return None,
+        (0, files) => count(files as usize, "damaged file"),
+        (slots, _) => count(slots, "damaged slot"),
+    };
+    Some(problem(format!("damage {node}"), State::Bad, format!("{node} has {what}."), doing))
+}
+
+fn of_differing(node: &str, slots: &TableSlots) -> Option<Problem> {
+    let what = format!("{node} differs from another copy in {}.", count(set::count(slots), "slot"));
+    let doing =
+        "Nothing changes by itself. Replace the copy that you distrust with `haypile scrub --recopy`.";
+    (!slots.is_empty()).then(|| problem(format!("differing {node}"), State::Warning, what, doing))
+}
+
+/// What this node's scrubs have found, and what they could not check.
+fn of_scrub(report: &DamageReport, in_cluster: bool) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if !in_cluster {
+        problems.extend(of_damage("This node", &report.slots, report.unreplaced_files, SALVAGE));
+        problems.extend(of_differing("This node", &report.copies.differing_slots()));
+    }
+    if !report.scrub.error.is_empty() {
+        let what = format!("The scrub stands still: {}", report.scrub.error);
+        problems.push(problem("scrub".into(), State::Warning, what, "It is tried again."));
+    }
+    if report.copies.uncompared > 0 {
+        let what =
+            format!("The last scrub could not compare {}.", count(report.copies.uncompared as usize, "slot"));
+        problems.push(problem(
+            "uncompared".into(),
+            State::Warning,
+            what,
+            "INFO damage says why. `haypile scrub` tries again.",
+        ));
+    }
+    problems
 }
 
 fn of_silent(seen: &SeenNode, left: &AffectedSlots) -> Problem {
@@ -200,7 +266,7 @@ const FULL: &str =
 
 /// The health of one node. `in_cluster`: what concerns the cluster is said elsewhere.
 pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
-    let mut problems = Vec::new();
+    let mut problems = of_scrub(&node.damage, in_cluster);
     if node.status.is_loading {
         let what = "This node answers LOADING.".to_owned();
         let doing = "It asks its replicas for records that it may have lost in a power failure, for ten seconds at most.";

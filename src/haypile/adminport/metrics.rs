@@ -1,7 +1,7 @@
 //! The `/metrics` page: names and help texts of all metrics, and where their values come from.
 
 use super::page::{Kind, Page};
-use super::{disks, process};
+use super::{damage, disks, process};
 use haypile_base::limits::MemoryBudget;
 use haypile_base::metrics::commands::CommandStat;
 use haypile_base::metrics::shard::ShardStats;
@@ -225,6 +225,7 @@ pub fn page(facts: &Facts, reports: &[CoreReport]) -> String {
     node(&mut page, facts, reports);
     replication(&mut page, facts);
     archive(&mut page, facts);
+    damage::samples(&mut page, &facts.replication.damage());
     disks::samples(&mut page, &disks::figures(&facts.disks, reports));
     for (name, kind, help, figure) in CORE {
         page.family(name, *kind, help);

@@ -9,6 +9,7 @@ mod clients;
 mod cluster;
 mod console;
 mod cores;
+mod damage;
 mod disks;
 mod health;
 mod history;
@@ -225,7 +226,7 @@ impl Pages {
         match request.uri().path() {
             "/metrics" => self.metrics(),
             "/healthz" => self.health(),
-            "/readyz" => self.readiness(request.uri().query() == Some("cluster")),
+            "/readyz" => self.readiness(request.uri().query()),
             "/api/now" => self.looked.now(self.attached.as_mut()),
             "/api/history" => self.looked.history(),
             "/api/events" => api::events(self.attached.as_ref()),
@@ -244,9 +245,11 @@ impl Pages {
         }
     }
 
-    /// `/readyz`: every core answers clients, and every shard accepts writes. With `for_cluster`, a node of a cluster
+    /// `/readyz`: every core answers clients, and every shard accepts writes. With `?cluster`, a node of a cluster
     /// must have caught up instead, and may have a full disk: it still serves reads, and the others' may be full too.
-    fn readiness(&mut self, for_cluster: bool) -> Page {
+    ///
+    /// Damage is named, but fails only `?strict`: all other keys are served, and every node may have a bad block.
+    fn readiness(&mut self, query: Option<&str>) -> Page {
         let Some(attached) = &mut self.attached else {
             return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
         };
@@ -262,9 +265,15 @@ impl Pages {
         if status.incomplete.is_node() {
             return text(StatusCode::SERVICE_UNAVAILABLE, "loading: a full sync has not ended\n".into());
         }
-        if let Some(overview) = attached.facts.overview.as_ref().filter(|_| for_cluster) {
+        let has = |word| query.is_some_and(|query| query.split('&').any(|one| one == word));
+        let ready = match damage::degraded(&attached.facts.replication.damage()) {
+            None => text(StatusCode::OK, "ready\n".into()),
+            Some(why) if has("strict") => text(StatusCode::SERVICE_UNAVAILABLE, why),
+            Some(why) => text(StatusCode::OK, why),
+        };
+        if let Some(overview) = attached.facts.overview.as_ref().filter(|_| has("cluster")) {
             return match self.in_cluster.check(overview.look().as_deref(), status.slots.as_ref()) {
-                Ok(()) => text(StatusCode::OK, "ready\n".into()),
+                Ok(()) => ready,
                 Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("starting: {why}\n")),
             };
         }
@@ -274,7 +283,7 @@ impl Pages {
             .map(|shard| format!("shard {} refuses writes: its disk is full\n", shard.shard))
             .collect();
         match full.is_empty() {
-            true => text(StatusCode::OK, "ready\n".into()),
+            true => ready,
             false => text(StatusCode::SERVICE_UNAVAILABLE, full),
         }
     }

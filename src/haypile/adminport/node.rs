@@ -2,11 +2,12 @@
 
 use super::disks::{self, DiskFigures};
 use super::metrics::{Facts, memory_used};
-use super::{Cores, recent::Recent};
+use super::{Cores, damage, recent::Recent};
 use haypile_base::metrics::micros::Micros;
 use haypile_base::metrics::slow::SlowEntry;
 use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::slot::TableId;
+use haypile_engine::scheduler::damage::DamageReport;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_frontend::admin::process;
 use haypile_replication::archive::status::Archived;
@@ -33,6 +34,7 @@ pub struct Node {
     pub saved: LastSave,
     pub archived: Archived,
     pub disks: Vec<DiskFigures>,
+    pub damage: DamageReport,
     reports: Vec<CoreReport>,
     slow: Vec<SlowEntry>,
     sizes: Vec<Size>,
@@ -62,7 +64,17 @@ impl Node {
         let saved = facts.saves.lock().clone();
         let archived = facts.archive.lock().clone();
         let (status, disks) = (facts.replication.snapshot(), disks::figures(&facts.disks, &reports));
-        Ok(Node { total, status, saved, archived, disks, reports, slow, sizes })
+        Ok(Node {
+            total,
+            status,
+            saved,
+            archived,
+            disks,
+            damage: facts.replication.damage(),
+            reports,
+            slow,
+            sizes,
+        })
     }
 
     pub fn json(&self, facts: &Facts, before: &mut PreviousSample, now_ms: u64, steady_ms: u64) -> Value {
@@ -102,6 +114,7 @@ impl Node {
             "tables": self.sizes.iter().map(size).collect::<Vec<_>>(),
             "follows": self.status.following.as_ref().map(|link| primary_link(link, steady_ms)),
             "followers": self.status.followers.iter().map(|of| replica(of, steady_ms)).collect::<Vec<_>>(),
+            "damage": damage::json(&self.damage, now_ms),
             "backup": {
                 "made": self.saved.count,
                 "ago_ms": (self.saved.count > 0).then(|| now_ms.saturating_sub(self.saved.saved_s * 1000)),

@@ -6,6 +6,7 @@ pub mod check;
 pub mod forget_disk;
 pub mod migrate;
 pub(crate) mod salvage;
+pub(crate) mod scrub;
 pub mod top;
 pub mod tune;
 mod watching;

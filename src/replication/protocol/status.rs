@@ -8,6 +8,7 @@ use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::util::latest::Latest;
 use haypile_engine::routing::cluster_view::SharedView;
+use haypile_engine::scheduler::damage::DamageReport;
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -160,6 +161,10 @@ impl SharedStatus {
 
     pub fn slot_copies(&self) -> &Latest<Option<SlotCopies>> {
         &self.slot_copies
+    }
+
+    pub fn damage(&self) -> DamageReport {
+        self.published.as_ref().map(|published| published.damage.get()).unwrap_or_default()
     }
 
     /// `change` must not do more than assign.

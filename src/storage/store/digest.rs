@@ -42,12 +42,25 @@ impl std::ops::AddAssign for Digest {
 impl View<'_> {
     /// Reads all data of a generation, so it must run on a thread that may block.
     pub fn digest(&self, generation: Generation) -> Result<Digest, StoreError> {
+        Ok(self.digest_while(generation, &mut |_| true)?.expect("nothing has ended it"))
+    }
+
+    /// Like `digest`. `goes_on` gets the size of each entry, and the result is None once it has returned false.
+    pub fn digest_while(
+        &self,
+        generation: Generation,
+        goes_on: &mut dyn FnMut(usize) -> bool,
+    ) -> Result<Option<Digest>, StoreError> {
         let mut all = Digest::default();
-        let mut failed = None;
+        let mut ended = None;
         // The version that the row of the last element's key names. Elements of one key are adjacent.
         let mut last: Option<(Bytes, Option<Version>)> = None;
         let mut full_key = generation.0.to_be_bytes().to_vec();
         self.entries(generation, &mut |element, key, value| {
+            if !goes_on(key.len() + value.len()) {
+                ended = Some(Ok(None));
+                return false;
+            }
             if !element {
                 all.rows += 1;
                 all.add(key, value);
@@ -61,7 +74,7 @@ impl View<'_> {
                     Ok(Cached::Found(row)) => row.version(),
                     Ok(_) => None,
                     Err(error) => {
-                        failed = Some(error);
+                        ended = Some(Err(error));
                         return false;
                     }
                 };
@@ -73,7 +86,7 @@ impl View<'_> {
             }
             true
         })?;
-        failed.map_or(Ok(all), Err)
+        ended.unwrap_or(Ok(Some(all)))
     }
 }
 

@@ -90,6 +90,14 @@ impl<'d> View<'d> {
         &self.lost
     }
 
+    /// The same view for background work: not even single rows enter the block cache.
+    pub fn uncached(&self) -> View<'d> {
+        let mut view =
+            View::new(self.db, self.tier, self.snapshot, false).with(self.memtables, self.lost.clone());
+        view.point.fill_cache(false);
+        view
+    }
+
     pub fn row(&self, generation: Generation, name: &[u8]) -> Result<Cached<Row>, StoreError> {
         match self.memtables.iter().find_map(|memtable| memtable.row(generation, name)) {
             Some(row) => Ok(row.clone().map_or(Cached::Absent, Cached::Found)),

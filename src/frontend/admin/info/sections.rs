@@ -25,7 +25,7 @@ use std::time::Duration;
 type Section = fn(&Figures<'_>, &mut Lines);
 
 /// In the order in which INFO prints them.
-const SECTIONS: [(&str, Section); 17] = [
+const SECTIONS: [(&str, Section); 18] = [
     ("server", server),
     ("data", data),
     ("clients", clients),
@@ -42,6 +42,7 @@ const SECTIONS: [(&str, Section); 17] = [
     ("cluster", cluster),
     ("haypile", haypile),
     ("disks", super::disks::lines),
+    ("damage", super::damage::lines),
     ("keyspace", |figures, lines| keyspace_lines(figures.tables, figures.counted, lines)),
 ];
 

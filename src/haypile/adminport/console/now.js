@@ -23,9 +23,11 @@ function showCluster({ nodes, slots, moves, reports }, sums) {
 }
 
 function showFigures(node, age) {
-  const { backup, archive, follows } = node;
-  const made = backup.under_way ? "under way" : backup.ago_ms === null ? "none since the start" : ago(backup.ago_ms + age);
+  const { backup, archive, follows, damage } = node;
+  const since = (ms, none) => (ms === null ? none : ago(ms + age));
+  const made = backup.under_way ? "under way" : since(damage.good_backup_ago_ms, "none so far");
   const all = { "Up for": duration(node.up_ms + age), "Last backup": made };
+  all["Last scrub"] = since(damage.scrub_ago_ms, "not yet") + (damage.scrub_state === "idle" ? "" : `, now ${damage.scrub_state}`);
   if (archive) all["Archived up to"] = archive.ago_ms === null ? "nothing yet" : ago(archive.ago_ms + age);
   if (follows) all["Replica of"] = `${follows.address} (${follows.state}, ${number(follows.behind)} behind)`;
   figures(get("figures"), all);
