@@ -74,15 +74,6 @@ async fn save(hub: Rc<Hub>) -> Result<(), String> {
     }
 }
 
-/// Publishes the time of the last backup from before the start.
-pub async fn recall_last(hub: Rc<Hub>) {
-    let (dir, node) = (dumps(&hub), hub.cores.node.run_id.clone());
-    match blocking(move || dir.newest_ms(&node)).await {
-        Ok(at_ms) => hub.cores.published.damage.note_backup(at_ms.unwrap_or(0)),
-        Err(why) => tracing::warn!(why, "the age of the last backup is not known"),
-    }
-}
-
 async fn stops(hub: &Hub) {
     while !hub.cores.shared.stopping.load(Ordering::Acquire) {
         sleep(STOP_POLL_EVERY).await;
@@ -127,6 +118,7 @@ pub async fn recall(hub: Rc<Hub>) {
     let (dir, node) = (dumps(&hub), settled(&hub).id);
     match blocking(move || dir.newest(&node)).await {
         Ok(Some((path, time_ms))) => {
+            hub.cores.published.damage.note_backup(time_ms);
             let mut last = hub.saves.lock();
             if last.path.is_none() {
                 (last.path, last.saved_s) = (Some(path), time_ms / 1000);

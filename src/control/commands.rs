@@ -24,15 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
-    let changes = matches!(
-        ask,
-        ReplicationRequest::Follow { .. }
-            | ReplicationRequest::FollowNobody
-            | ReplicationRequest::FollowNobodyByForce
-            | ReplicationRequest::CopyTable(_)
-    );
-    let takes_turns = changes || matches!(ask, ReplicationRequest::TakeOver { .. });
-    if takes_turns && let Err(refused) = is_free(hub, changes) {
+    if let Err(refused) = admit(hub, &ask) {
         return hub.cores.respond(from, ticket, CoreResponse::Replication(Reply::Error(refused)));
     }
     let reply = match ask {
@@ -97,6 +89,19 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
         }
     };
     hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
+}
+
+/// Requests that change roles take turns.
+fn admit(hub: &Hub, ask: &ReplicationRequest) -> Result<(), ClientError> {
+    let changes = matches!(
+        ask,
+        ReplicationRequest::Follow { .. }
+            | ReplicationRequest::FollowNobody
+            | ReplicationRequest::FollowNobodyByForce
+            | ReplicationRequest::CopyTable(_)
+    );
+    let takes_turns = changes || matches!(ask, ReplicationRequest::TakeOver { .. });
+    if takes_turns { is_free(hub, changes) } else { Ok(()) }
 }
 
 async fn fail_over(hub: Rc<Hub>, plan: FailoverPlan) -> Reply {

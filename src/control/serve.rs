@@ -38,7 +38,6 @@ pub async fn run(hub: Rc<Hub>, bell: Doorbell, archive: Option<ArchiveRequests>)
         tokio::task::spawn_local(backup::for_archive(hub.clone(), requests));
     }
     tokio::task::spawn_local(disks::run(hub.clone()));
-    tokio::task::spawn_local(backup::recall_last(hub.clone()));
     let comparer = damage::start(&hub);
     hub.serve(bell, &comparer).await
 }

@@ -117,6 +117,8 @@
 //!   them (`store/block.rs`).
 //! - Once a store has the family of pieces, no flush puts a piece among the elements, where an older one would
 //!   hide it (`FlushJob::write`).
+//! - In a lost range, no lookup says that a key is absent, and no scan goes on (`find` in `store/lookup.rs`,
+//!   `store/scan.rs`).
 //! - A scan of the block cache returns `Miss` where the cached data ends. It never just stops
 //!   (`store/scan.rs`).
 //! - A key never gets the same version twice (`Tx::new_version`), and after a restart a shard uses no

@@ -59,7 +59,7 @@ pub(crate) fn is_of_store(name: &str) -> bool {
         let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
         number.is_some_and(|number| is_number(number, ROCKSDB_DIGITS))
     };
-    ["CURRENT", "IDENTITY", "LOCK", "LOG", "LOST", "REPAIRED", "SYSTEM"].contains(&name)
+    ["CURRENT", "IDENTITY", "LOCK", "LOG", "LOST", "NEEDED", "REPAIRED", "SYSTEM"].contains(&name)
         || ["MANIFEST-", "OPTIONS-", "LOG.old."].iter().any(|prefix| is_numbered(prefix, ""))
         || [".sst", ".log", ".kept", ".dbtmp"].iter().any(|suffix| is_numbered("", suffix))
         || is_numbered("OPTIONS-", ".dbtmp")

@@ -260,8 +260,11 @@ fn if_both_copies_are_damaged_nothing_is_deleted_until_the_primary_is_salvaged()
 
 #[test]
 fn a_new_replica_is_told_of_the_damage_and_gets_no_part_of_a_slot() {
-    let (mut primary, replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
-    set(&primary, 0..KEYS);
+    // The replica cannot get everything from the log.
+    let short_log =
+        Options::shards(1).with(&["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "1MiB"]);
+    let (mut primary, replica) = (Server::start(short_log), Server::start(Options::shards(1)));
+    set(&primary, 0..4 * KEYS);
     restart_damaged(&mut primary, 7);
     assert_eq!(replica.client().ask(&format!("REPLICAOF 127.0.0.1 {} FORCE", primary.port())), Value::ok());
     eventually("it is told", || replica.log_tail().contains("the data is damaged"));
@@ -279,7 +282,8 @@ fn a_scrub_keeps_its_rate_and_goes_on_after_a_restart() {
     let began = std::time::Instant::now();
     assert_eq!(server.client().ask("HAYPILE-DAMAGE SCRUB"), Value::ok());
     eventually("it is half done", || {
-        fs::read_to_string(server.data_dir().join("scrub.toml")).unwrap().contains("next = [1")
+        let saved = fs::read_to_string(server.data_dir().join("scrub.toml")).unwrap_or_default();
+        (1..4).any(|shard| saved.contains(&format!("next = [{shard}")))
     });
     assert!(began.elapsed().as_secs() >= 2);
     server.kill9();
@@ -288,6 +292,70 @@ fn a_scrub_keeps_its_rate_and_goes_on_after_a_restart() {
     eventually("it ends", || status(&server)["scrub_ended_ms"] != 0);
     let log = fs::read_to_string(server.log_path()).unwrap();
     let (_, resumed) = log.rsplit_once("a scrub verifies the files mib=").unwrap();
-    assert!(resumed.split(' ').next().unwrap().parse::<u64>().unwrap() < 7, "{log}");
+    let (left, all) = resumed.lines().next().unwrap().split_once(" of_mib=").unwrap();
+    assert!(left.parse::<u64>().unwrap() + 2 <= all.parse().unwrap(), "{log}");
     assert_eq!(status(&server)["damaged_files"], 0);
+}
+
+#[test]
+fn no_cache_keeps_a_key_that_a_salvage_has_given_up() {
+    let mut server = Server::start(Options::shards(1));
+    set(&server, 0..KEYS);
+    cool(&mut server);
+    assert_eq!(failing(&server, 0..KEYS), [0_u64; 0]);
+    damage(&server, &value(7));
+    assert!(salvage(&server).contains("\"k7\""));
+    assert!(server.client().ask("GET k7").is_nil());
+}
+
+#[test]
+fn a_replica_that_was_away_during_a_salvage_ends_up_equal() {
+    let (mut primary, mut replica) = pair();
+    replica.terminate();
+    restart_damaged(&mut primary, 7);
+    salvage(&primary);
+    primary.kill9();
+    primary.restart();
+    replica.restart();
+    assert_same(&replica, &primary);
+}
+
+#[test]
+fn a_user_with_some_keys_can_neither_fetch_nor_give_up_others() {
+    let server = Server::start(Options::shards(1));
+    let mut client = server.client();
+    assert_eq!(client.ask("ACL SETUSER app on >secret ~app:* +@all"), Value::ok());
+    assert_eq!(client.ask("AUTH app secret"), Value::ok());
+    for request in ["FETCH 0 0 ROWS a", "LIST", "SALVAGE 0"] {
+        assert!(
+            client.ask(&format!("HAYPILE-DAMAGE {request}")).error_text().starts_with("NOPERM"),
+            "{request}"
+        );
+    }
+}
+
+#[test]
+fn a_log_that_the_files_rely_on_is_salvaged_only_on_request() {
+    let (mut primary, mut replica) = pair();
+    damage(&primary, &value(7));
+    replica.terminate();
+    scrub(&primary);
+    wait_until_contained(&primary);
+    cool(&mut primary);
+    set(&primary, 2 * KEYS..2 * KEYS + 10);
+    replica.restart();
+    eventually("it is healed", || {
+        status(&primary)["damaged_slots"] == 0 && status(&primary)["healed_ranges"] != 0
+    });
+    set(&primary, 3 * KEYS..3 * KEYS + 10);
+    primary.kill9();
+    let (dir, sought) = (primary.data_dir(), value(2 * KEYS));
+    for segment in fs::read_dir(dir.join("shard-000/log")).unwrap().map(|entry| entry.unwrap().path()) {
+        let found = fs::read(&segment).unwrap().windows(16).position(|found| *found == sought[..16]);
+        found.into_iter().for_each(|at| flip_bit(&segment, at as u64));
+    }
+    let (has_worked, said) = tool(&["salvage", dir.to_str().unwrap(), "--yes"]);
+    assert!(!has_worked && said.contains("--accept-torn"), "{said}");
+    let (has_worked, said) = tool(&["salvage", dir.to_str().unwrap(), "--yes", "--accept-torn"]);
+    assert!(has_worked, "{said}");
 }

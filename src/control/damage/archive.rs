@@ -42,6 +42,9 @@ struct Failure {
     damaged_files: u64,
 }
 
+/// Stands in the reason while the archive may yet heal a shard.
+pub const BEING_READ: &str = "it is being read";
+
 impl FromArchive {
     /// Begins to heal a shard, if it is time. `why`: other nodes have not; it is returned with the archive's reason.
     pub fn heal(&mut self, hub: &Rc<Hub>, shard: ShardId, why: String) -> String {
@@ -73,7 +76,7 @@ impl FromArchive {
                 hub.has_lost_ranges.notify_one();
             }));
         }
-        format!("{why}; the archive: {}", last.map_or("it is being read", |last| &last.why))
+        format!("{why}; the archive: {}", last.map_or(BEING_READ, |last| &last.why))
     }
 }
 

@@ -1,5 +1,6 @@
 //! HAYPILE-DAMAGE, which other nodes and the tools `scrub` and `salvage` send.
 
+use super::archive::BEING_READ;
 use super::compare::{self, Comparer};
 use super::{fetch, recopy, salvage};
 use crate::hub::Hub;
@@ -34,9 +35,11 @@ pub async fn answer(hub: Rc<Hub>, comparer: Rc<Comparer>, args: Vec<Bytes>) -> R
 fn status(hub: &Hub) -> Reply {
     let report = hub.cores.published.damage.get();
     let (scrub_done_bytes, scrub_bytes) = report.scrub.progress.unwrap_or_default();
+    let may_heal = report.why_unhealed.is_empty() || report.why_unhealed.contains(BEING_READ);
     let status = serde_json::json!({
         "damaged_slots": set::count(&report.slots),
         "slots": set::shown_all(&report.slots),
+        "is_healing": !report.slots.is_empty() && may_heal,
         "why_unhealed": report.why_unhealed,
         "unreplaced_files": report.unreplaced_files,
         "why_unreplaced": report.why_unreplaced,

@@ -48,7 +48,7 @@ pub async fn answer(cores: &Cores, args: &[Bytes]) -> Result<Reply, String> {
         Some((_, of)) => {
             on_store(move || {
                 let _reading = snapshot.reading;
-                snapshot.reader.with_snapshot(|view| view.copy_range(of, &range, REPLY_BYTES))
+                snapshot.reader.with_snapshot(|view| RangeCopy::read(view, of, &range, REPLY_BYTES))
             })
             .await?
         }

@@ -135,7 +135,7 @@ async fn fetch_some(
 async fn tidy(hub: &Hub, shard: ShardId, pass: &mut Option<TimeIndexPass>) -> Result<bool, String> {
     shard::with_files_kept(hub, shard, async |state| {
         // No crash may bring back a slot's earlier data.
-        hub.cores.sync_logs().await;
+        shard::sync_log(&hub.cores, shard).await?;
         let (files, begun) = (state.files, pass.take());
         *pass = on_store(move || {
             files.keep_lost_of(state.generations)?;

@@ -7,7 +7,7 @@ use super::shard::{self, on_store};
 use crate::hub::Hub;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot, TableId};
-use haypile_engine::scheduler::messages::{Repair, Replicate, StoreState};
+use haypile_engine::scheduler::messages::{Repair, StoreState};
 use haypile_storage::store::LostRange;
 
 /// What one slot has lost.
@@ -76,6 +76,7 @@ pub async fn list(hub: &Hub) -> Result<Reply, String> {
 pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String> {
     let (cores, mut places) = (&hub.cores, Vec::new());
     for shard in shard::publish(cores).await {
+        shard::take(cores, shard, || Repair::EmptyCaches).await?;
         let state = shard::look(cores, shard).await;
         let lost = state.files.lost();
         let mut all = losses(hub, shard, &state).await?;
@@ -91,11 +92,18 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
             continue;
         }
         super::archive::note_salvage(hub).await?;
-        // No crash may bring back a broken value.
-        cores.sync_logs().await;
-        let place = shard::with_files_kept(hub, shard, async |state| match state.files.lost() == lost {
-            true => on_store(move || state.files.give_up(&ranges)).await,
-            false => Err("the damage has changed meanwhile: try again".into()),
+        let whole = || all.iter().filter(|loss| loss.broken.is_empty()).map(|loss| loss.slot);
+        let place = shard::with_files_kept(hub, shard, async |state| {
+            let _roles = hub.moves.changes.begin().await.ok_or("slots are moving: try again")?;
+            let map = cores.node.map();
+            let is_own = |(table, slot)| map.may_write(table, slot) && map.shard_of(slot) == shard;
+            if state.files.lost() != lost || cores.published.is_replica() || !whole().all(is_own) {
+                return Err("the damage or the node's role has changed meanwhile: try again".into());
+            }
+            shard::take(cores, shard, || Repair::Adopt(whole().collect())).await?;
+            // No crash may bring back a broken value, or hide the change from other copies.
+            shard::sync_log(cores, shard).await?;
+            on_store(move || state.files.give_up(&ranges)).await
         });
         let place = place.await?.display().to_string();
         tracing::warn!(
@@ -104,8 +112,6 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
             kept_in = place,
             "an operator has given up damaged keys"
         );
-        let slots = all.iter().map(|loss| loss.slot).collect();
-        shard::ask(cores, shard, Replicate::Repair(Repair::Recount(slots))).await;
         places.push(Reply::bulk(place));
     }
     shard::publish(cores).await;

@@ -4,14 +4,17 @@ use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::hub::Hub;
 use haypile_base::slot::{ShardId, set};
-use haypile_engine::scheduler::messages::{Repair, Replicate, Replicated, ReplicationSnapshot, StoreState};
+use haypile_engine::scheduler::messages::{
+    CoreRequest, Repair, Replicate, Replicated, ReplicationSnapshot, StoreState,
+};
 use haypile_storage::store::StoreError;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const POLL_EVERY: Duration = Duration::from_millis(2);
+const STEP_WAIT: Duration = Duration::from_secs(30);
 /// A snapshot waits for earlier records, which may in turn wait for a flush that is being held.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
 
@@ -67,6 +70,33 @@ pub async fn with_files_kept<T>(
     };
     ask(cores, shard, Replicate::Repair(Repair::Release)).await;
     done
+}
+
+/// Waits until the shard's log is durable to its end. `Cores::sync_logs` would wait behind the records of a primary, and
+/// those for the flush that is being held.
+pub async fn sync_log(cores: &Cores, shard: ShardId) -> Result<(), String> {
+    let (end, began) = (look(cores, shard).await.logged, Instant::now());
+    while cores.awaits_sync(shard, end) && began.elapsed() < STEP_WAIT {
+        cores.stable_lsns.want(shard, end);
+        cores.ask_cores(CoreRequest::LogEnds).await;
+        sleep(POLL_EVERY).await;
+    }
+    match cores.awaits_sync(shard, end) || cores.published.disks.has_failed(shard) {
+        true => Err(format!("the log of shard {} is not synced", shard.0)),
+        false => Ok(()),
+    }
+}
+
+/// Repeats a step until the shard has taken it.
+pub async fn take(cores: &Cores, shard: ShardId, step: impl Fn() -> Repair) -> Result<(), String> {
+    let began = Instant::now();
+    while !matches!(ask(cores, shard, Replicate::Repair(step())).await, Replicated::Store(_)) {
+        if began.elapsed() > STEP_WAIT {
+            return Err(format!("shard {} is too busy, or its disk is full", shard.0));
+        }
+        sleep(POLL_EVERY).await;
+    }
+    Ok(())
 }
 
 /// Runs work on a store on another thread.

@@ -33,6 +33,10 @@ pub async fn heal(
 ) -> Result<(), String> {
     let cores = &hub.cores;
     shard::with_files_kept(hub, shard, async |state| {
+        // What the memtable has would then not all reach the files again.
+        if state.is_partly_flushed {
+            return Err("a flush is under way".into());
+        }
         let (before, lost) = (shard::snapshot(cores, shard).await?, state.files.lost());
         let wanted =
             before.slots.iter().flat_map(|(at, of)| lost.of(*of).map(|range| (*at, range.entries())));
@@ -55,12 +59,13 @@ pub async fn heal(
         if copies.is_empty() || shard::look(cores, shard).await.swaps != state.swaps {
             return Err("its copy is at another position".into());
         }
-        cores.sync_logs().await;
-        if cores.published.disks.has_failed(shard) {
-            return Err("the disk has failed".into());
-        }
+        shard::sync_log(cores, shard).await?;
         let (count, snapshots) = (copies.len() as u64, [before, after]);
-        on_store(move || state.files.heal(&copies, snapshots.each_ref().map(|of| &of.reader))).await?;
+        on_store(move || {
+            state.files.note_needed_log(snapshots[1].upto);
+            state.files.heal(&copies, snapshots.each_ref().map(|of| &of.reader))
+        })
+        .await?;
         cores.published.damage.lock().healed_ranges += count;
         Ok(())
     })

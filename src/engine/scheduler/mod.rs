@@ -7,6 +7,7 @@
 //! several), `maintenance` (background work). The shard itself is in `crate::shard`. This module knows nothing of
 //! sockets or sessions.
 
+mod adoption;
 pub mod after_waiters;
 pub mod commit_records;
 mod consistency;

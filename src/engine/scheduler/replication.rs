@@ -8,6 +8,7 @@ mod damaged_log;
 pub(super) mod failed;
 mod shares;
 
+use super::adoption::adopt;
 use super::context::Context;
 use super::jobs::{Background, JobResult, MaintenanceEvent};
 use super::large_commits::LargeCommit;
@@ -26,8 +27,8 @@ use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
-use haypile_storage::binlog::{FrameMeta, Lsn, Touch, next_term};
-use haypile_storage::store::effects::{Adopted, BodyReader, BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::binlog::{Lsn, next_term};
+use haypile_storage::store::effects::{Adopted, BodyReader};
 use haypile_storage::store::{
     CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece, Row, SlotCounts,
 };
@@ -165,7 +166,9 @@ impl ShardReplication {
                 let answered = relocation::take(step, local, !self.copying.is_empty());
                 context.outgoing.extend(answered.map(|what| message(local.shard.id, from, what)));
             }
-            Replicate::Repair(step) => answer(local.shard.id, from, repair::take(step, local), context),
+            Replicate::Repair(step) => {
+                answer(local.shard.id, from, repair::take(step, local, context.clock.now_ms()), context)
+            }
             Replicate::Commit(commit) => local.large_commits.push(LargeCommit::of_replicated(*commit)),
             Replicate::Numbers => ShardReplication::answer_numbers(from, local, context),
             what => self.queue.push_back((from, what)),
@@ -595,16 +598,6 @@ fn may_adopt(waiting: &Adopting, LocalShard { shard, upkeep: maintenance, .. }: 
         Awaits::Files(_) => false,
         Awaits::Flush(flush) => flush <= maintenance.sealing.ended() && may_append(shard),
     }
-}
-
-/// Logs that a slot has adopted a primary's state, and makes that visible.
-fn adopt(shard: &mut Shard, (table, slot): (TableId, Slot), adopted: Adopted, now_ms: u64) {
-    let mut body = Vec::new();
-    let wide = SlotWide::Adopt { table, slot, adopted };
-    BodyWriter::new(&mut body, Origin::COPY).slot_wide(&wide);
-    let touches = [Touch { table, slot, index: adopted.index, term: adopted.term }];
-    let lsn = shard.log.append(&FrameMeta { touches: &touches, txn: None }, now_ms, &[&body]).0;
-    shard.data.show_operation(&Operation::SlotWide(wide), &touches, lsn, now_ms);
 }
 
 /// Whether a record continues the history of each of its slots.

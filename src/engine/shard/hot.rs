@@ -161,13 +161,15 @@ pub struct Hot {
     pub(crate) uses: Option<Box<KeyUses>>,
 }
 
+const BYTES_PER_GHOST: u64 = 2 << 10;
+
 impl Hot {
     /// The caches of rows and elements share `max_bytes` by their use.
     pub fn new(max_bytes: u64) -> Hot {
         let max_bytes = Knob::CacheBytes.lower(max_bytes);
         let budget = CacheBudget::new(max_bytes);
         Hot {
-            rows: BudgetedCache::new(budget.total(), 2 << 10),
+            rows: BudgetedCache::new(budget.total(), BYTES_PER_GHOST),
             elements: HotElements::new(max_bytes),
             budget,
             memtable: Memtable::default(),
@@ -408,6 +410,15 @@ impl Hot {
             let empty = HotElements::new(self.budget.total().bytes);
             reaper::free(std::mem::replace(&mut self.elements, empty));
         }
+    }
+
+    /// Empties the caches of rows and of elements.
+    pub(crate) fn forget_cached(&mut self) {
+        self.forget_elements();
+        reaper::free(std::mem::replace(
+            &mut self.rows,
+            BudgetedCache::new(self.budget.total(), BYTES_PER_GHOST),
+        ));
     }
 
     /// Forgets what was written to generations that no slot uses any more.

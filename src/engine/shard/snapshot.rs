@@ -88,6 +88,8 @@ pub struct SlotSnapshot {
 /// For up to this many keys a job gets copies of their slots; for more, copies of entire tables.
 pub const FEW_KEYS_MAX: usize = 64;
 
+type NamedRows = Vec<(Bytes, Row)>;
+
 impl SlotSnapshot {
     pub fn of(slots: &SlotTable, keys: impl ExactSizeIterator<Item = (TableId, Slot)>) -> SlotSnapshot {
         let mut snapshot = SlotSnapshot::default();
@@ -143,7 +145,7 @@ impl SlotSnapshot {
         &self,
         view: &View<'_>,
         is_meant: impl Fn(TableId, Slot) -> bool,
-    ) -> impl Iterator<Item = (TableId, Slot, Result<Vec<(Bytes, Row)>, StoreError>)> {
+    ) -> impl Iterator<Item = (TableId, Slot, Result<NamedRows, StoreError>)> {
         let all = self.tables.iter().flat_map(|(table, slots)| {
             (0..=u16::MAX).zip(slots).map(|(slot, (generation, _))| (*table, Slot(slot), *generation))
         });

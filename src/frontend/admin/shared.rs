@@ -15,6 +15,9 @@ use haypile_engine::scheduler::messages::ReplicationRequest;
 
 const OF_NODES: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS | LOADING;
 
+const ONLY_NODES: ClientError =
+    ClientError::fixed("NOPERM only nodes and users with all rights may send this request");
+
 pub const COMMANDS: &[FrontCommand] = &[
     FrontCommand {
         spec: spec(
@@ -79,9 +82,7 @@ fn cluster_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientE
     match args.len() {
         2 => Ok(replication_request(ctx, ReplicationRequest::Cluster(last))),
         3 if args.is(1, "shared") && may_be_node(ctx) => Ok(request(ctx, SharedRequest::OfNode(last))),
-        3 if args.is(1, "shared") => {
-            Err(ClientError::fixed("NOPERM only nodes and users with all rights may send this request"))
-        }
+        3 if args.is(1, "shared") => Err(ONLY_NODES),
         _ => Err(ClientError::SYNTAX),
     }
 }
@@ -95,8 +96,11 @@ fn registry_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Client
     })
 }
 
-/// `HAYPILE-DAMAGE subcommand [argument ...]`. Like SYNC, it reaches the keys of all tables.
+/// `HAYPILE-DAMAGE subcommand [argument ...]`. Most subcommands reach the keys of all tables.
 fn damage_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    if !may_be_node(ctx) && !args.is(1, "status") && !args.is(1, "scrub") {
+        return Err(ONLY_NODES);
+    }
     let words = (1..args.len()).map(|at| Bytes::copy_from_slice(args.get(at)));
     Ok(replication_request(ctx, ReplicationRequest::Damage(words.collect())))
 }

@@ -86,14 +86,6 @@ impl BackupDir {
         Ok(found)
     }
 
-    /// The moment of the newest backup that this node has finished here.
-    pub fn newest_ms(&self, node: &str) -> Result<Option<u64>, String> {
-        let mut all = if self.dir.exists() { self.backups("")? } else { Vec::new() };
-        all.sort();
-        let mut manifests = all.iter().rev().filter_map(|backup| Manifest::read(backup).ok());
-        Ok(manifests.find(|of| of.node == node).map(|of| of.time_ms))
-    }
-
     /// Removes what a crash has left of this node's backups.
     pub(super) fn remove_unfinished(&self, node: &str) -> Result<(), String> {
         let is_own = |dir: &PathBuf| {

@@ -16,6 +16,7 @@ pub(super) mod directories;
 pub(super) mod heal;
 pub(super) mod lost;
 mod manifest;
+pub(super) mod needed_log;
 pub(super) mod repair;
 pub(super) mod replace;
 pub(super) mod salvage;

@@ -79,9 +79,18 @@ pub struct MemtableFiles {
 }
 
 impl MemtableFiles {
-    /// Whether they wait for `Files::repair`.
+    /// Whether they wait for `Repairs::repair`.
     pub fn have_met_damage(&self) -> bool {
         self.damaged_since.is_some()
+    }
+
+    /// Whether RocksDB may have some of them already.
+    pub fn are_partly_ingested(&self) -> bool {
+        self.ingest_guard.is_some()
+    }
+
+    pub fn have_elements(&self) -> bool {
+        self.files.iter().any(|(family, _)| Family::OF_ELEMENTS.contains(family))
     }
 
     pub fn sizes(&self) -> &FlushSizes {

@@ -105,6 +105,13 @@ impl<'d> View<'d> {
         }
     }
 
+    /// Whether the row of this name is unknown.
+    pub fn has_lost_row(&self, generation: Generation, name: &[u8]) -> bool {
+        name.len() <= NAME_MAX_BYTES
+            && self.lost().meets(generation)
+            && matches!(self.row(generation, name), Err(StoreError::Lost))
+    }
+
     pub fn element(&self, key: &ElementKey) -> Result<Cached<Bytes>, StoreError> {
         match self.memtables.iter().find_map(|memtable| memtable.known_element(key.parts())) {
             Some(element) => Ok(element.map_or(Cached::Absent, Cached::Found)),

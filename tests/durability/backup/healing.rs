@@ -131,6 +131,8 @@ fn a_shard_flushes_while_the_download_is_stuck() {
     let before = persisted(&mut client);
     client.begin_flush();
     eventually("it has flushed", || persisted(&mut client) > before);
+    let now_s = now_ms() / 1000;
+    eventually("the log is archived", || client.info("archive_until") > now_s);
     store.mend();
     wait_until_healed(&server);
     assert_eq!(client.ask("GET k7"), Value::Bulk(value(7)));
@@ -157,7 +159,7 @@ fn a_slot_that_has_moved_since_the_base_is_not_healed() {
 }
 
 #[test]
-fn keys_that_were_given_up_do_not_come_back_and_the_log_is_archived_meanwhile() {
+fn keys_that_were_given_up_do_not_come_back() {
     let place = temporary();
     let mut server = with_files(archiving(1, text(place.path())));
     server.restart();
@@ -189,14 +191,13 @@ fn keys_that_were_given_up_do_not_come_back_and_the_log_is_archived_meanwhile() 
     let mut client = server.client();
     eventually("the base fails", || persistence(&mut client, "archive_last_error").contains("damaged"));
     assert_eq!((client.ask("SET later 1"), client.info("archive_last_base")), (Value::ok(), base));
-    let now_s = now_ms() / 1000;
-    eventually("the log is archived", || client.info("archive_until") > now_s);
-    let node = restored_with(place.path(), Options { shards: 0, ..Options::shards(1) });
-    assert_eq!(node.server.client().ask("MGET k7 later").items(), [Value::Bulk(value(7)), Value::bulk("1")]);
 
     salvage(&server);
     server.terminate();
     server.restart();
     eventually("it may heal again", || !server.data_dir().join("archive/salvaged").exists());
-    assert!(server.client().info("archive_last_base") > base);
+    eventually("there is a new base", || server.client().info("archive_last_base") > base);
+    archived(&mut server.client());
+    let node = restored_with(place.path(), Options { shards: 0, ..Options::shards(1) });
+    assert_eq!(node.server.client().ask("EXISTS k7 later").int(), Some(1));
 }

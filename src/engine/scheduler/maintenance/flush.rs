@@ -20,8 +20,8 @@ use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::{
-    CopiedFiles, FlushSizes, FrozenMemtable, Generation, Ingested, MemtableFiles, NotIngested, Pin, Store,
-    StoreError, WriteError,
+    CopiedFiles, FlushSizes, FrozenMemtable, Generation, Ingested, MemtableFiles, NotIngested, Pin, Repairs,
+    Store, StoreError, WriteError,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -202,6 +202,10 @@ impl Flusher {
         matches!(self.stage, Stage::Ingesting(_))
     }
 
+    pub(crate) fn is_partly_ingested(&self) -> bool {
+        matches!(&self.stage, Stage::Written(_, files) if files.are_partly_ingested())
+    }
+
     /// Changes when RocksDB begins to ingest a flush, and when it has ended.
     pub(crate) fn ingestions(&self) -> u64 {
         self.ingestions
@@ -359,12 +363,15 @@ impl Flusher {
                 if !self.files_kept && !self.is_in_repair && monotonic_ms >= self.next_check_ms =>
             {
                 sometimes!(FlushWithCopiedFiles, !flush.copied.is_empty());
+                let needs_log = files.have_elements() || flush.upto < flush.written;
+                let needed = needs_log.then(|| (Repairs::of(&shard.data.store), flush.written));
                 let job = shard.data.store.ingest_job(files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
                 let checked =
                     (knobs::are_on() && flush.upto == flush.written).then(|| shard.data.store.files());
                 (self.stage, self.ingestions) = (Stage::Ingesting(flush), self.ingestions + 1);
                 context.jobs.maintenance(Background::Seal, shard.id, move || {
+                    needed.into_iter().for_each(|(store, lsn)| store.note_needed_log(lsn.0));
                     let ingested = job.run();
                     if let (Some(files), Ok(Ingested::All { .. })) = (checked, &ingested) {
                         files.check_invariants();

@@ -10,7 +10,7 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_storage::binlog::{DiskFile, LogFiles, Lsn, Touch};
-use haypile_storage::store::{Closing, Entry, Files, Generation, LiveFiles, Reader, Store};
+use haypile_storage::store::{Closing, Entry, Generation, LiveFiles, Reader, Repairs, Store};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -185,12 +185,19 @@ pub enum Repair {
     Release,
     /// Goes on with another instance of the store, made under `Hold`. Answered by `Switched`.
     Switch(Box<Store>),
-    /// These slots have lost keys without a record. Answered by `Store`.
-    Recount(Vec<(TableId, Slot)>),
+    /// The caches may have entries that the files have lost. Must be repeated until it is answered by `Store`.
+    EmptyCaches,
+    /// Logs that the data of these slots is replaced by what is left of it, so that all readers of the log copy them.
+    /// Must be repeated until it is answered by `Store`.
+    Adopt(Vec<(TableId, Slot)>),
 }
 
 pub struct StoreState {
-    pub files: Files,
+    pub files: Repairs,
+    /// The end of the log.
+    pub logged: Lsn,
+    /// RocksDB has some files of a flush, and the others wait.
+    pub is_partly_flushed: bool,
     /// The slots that have lost ranges.
     pub damaged: Vec<(TableId, Slot, Generation)>,
     /// Those of all slots, and of the copies that are arriving.

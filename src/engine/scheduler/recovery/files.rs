@@ -8,7 +8,7 @@ use crate::shard::slot_table::SlotTable;
 use haypile_base::limits::MemoryBudget;
 use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
-use haypile_storage::store::{Ingested, Store, StoreError, WriteError};
+use haypile_storage::store::{Ingested, Repairs, Store, StoreError, WriteError};
 use std::sync::Arc;
 
 pub(super) type ReplayError = Box<dyn std::error::Error + Send + Sync>;
@@ -55,17 +55,20 @@ pub(super) fn write_replayed(
         }
         WriteError::Fault(_) => Err(error),
     })?;
+    // It would keep the instance from before a repair open.
+    drop(job);
+    Repairs::of(&data.store).note_needed_log(position);
     let name_tables = loop {
         files = match data.store.ingest_job(files, Vec::new()).run()? {
             Ingested::All { name_tables, .. } => break name_tables,
             Ingested::Later { files, .. } if files.have_met_damage() => files,
             Ingested::Later { .. } => return Err("no space left on the disk for what the log has".into()),
         };
-        let damaged = data.store.files().take_damaged()?;
+        let damaged = Repairs::of(&data.store).take_damaged()?;
         if damaged.is_empty() {
             return Err("RocksDB reports damage, but the store's files have none".into());
         }
-        data.store = data.store.files().repair(damaged)?;
+        data.store = Repairs::of(&data.store).repair(damaged)?;
     };
     data.note_flushed(position, name_tables);
     Ok(())

@@ -15,7 +15,11 @@ pub fn is_between_nodes(session: &Session) -> bool {
         || session.is_own
         || matches!(
             session.last_command[0],
-            "haypile-cluster" | "haypile-registry" | "haypile-follow" | "haypile-transaction"
+            "haypile-cluster"
+                | "haypile-damage"
+                | "haypile-registry"
+                | "haypile-follow"
+                | "haypile-transaction"
         )
 }
 

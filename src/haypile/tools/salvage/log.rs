@@ -10,6 +10,7 @@ use haypile_control::primary::{lost_slots, replica_list};
 use haypile_engine::scheduler::recovery::salvage::{Keep, Outcome, sift};
 use haypile_storage::binlog::segment::list_segments;
 use haypile_storage::binlog::{self, LogError, Lsn, RealDisk};
+use haypile_storage::store::needed_lsn;
 use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,7 +18,15 @@ use std::process::ExitCode;
 const WARNING: &str = "These keys, and any key of these slots, may get back an earlier value, vanish or reappear. A replica \
                        that runs at the next start gives back what it has, and an archive may have it too.";
 
-pub(super) fn salvage(dir: &Path, yes: bool) -> Result<ExitCode, Box<dyn Error>> {
+const TORN: &str = "the data files may have a part of the lost writes, so collections in these slots could be left with \
+                    wrong elements and counts. Restore a backup, or pass --accept-torn and then write them anew";
+
+/// Whether the files need no record that they lack. If that cannot be read, they may.
+fn is_complete(data: &DataDir, log: &ShardLog) -> bool {
+    needed_lsn(&data.shard(log.log.shard.0).join("db")).is_ok_and(|lsn| lsn <= log.head.complete_lsn)
+}
+
+pub(super) fn salvage(dir: &Path, yes: bool, accepts_torn: bool) -> Result<ExitCode, Box<dyn Error>> {
     let data = DataDir::existing(dir)?;
     finish_replacing(&data)?;
     let shards = data.placement.shards().filter(|shard| !data.disks.is_lost(*shard));
@@ -29,6 +38,9 @@ pub(super) fn salvage(dir: &Path, yes: bool) -> Result<ExitCode, Box<dyn Error>>
                 let outcome = outcome(&data, log, &logs)?;
                 let report = report(&data, log, &damage, &outcome);
                 print!("{report}");
+                if !outcome.loses_nothing() && !accepts_torn && !is_complete(&data, log) {
+                    return Err(TORN.into());
+                }
                 damaged.push((log, report, outcome.loses_nothing()));
             }
             read => read?,

@@ -22,6 +22,9 @@ pub struct Options {
     /// Deal only with the damage that the node has found already.
     #[arg(long)]
     no_scrub: bool,
+    /// Salvage a log even if the data files have a part of its lost writes.
+    #[arg(long, requires = "dir")]
+    accept_torn: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
@@ -31,9 +34,9 @@ pub struct Options {
 
 /// Runs `haypile salvage` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let Options { dir, server, no_scrub, yes, .. } = Options::parse_from(args);
+    let Options { dir, server, no_scrub, accept_torn, yes, .. } = Options::parse_from(args);
     let salvaged = match dir {
-        Some(dir) => log::salvage(&dir, yes).map_err(|error| error.to_string()),
+        Some(dir) => log::salvage(&dir, yes, accept_torn).map_err(|error| error.to_string()),
         None => server.server().and_then(|server| running::salvage(&server, !no_scrub, yes)),
     };
     salvaged.unwrap_or_else(|why| {

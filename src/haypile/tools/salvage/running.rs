@@ -21,6 +21,7 @@ const WARNING: &str = "The lost keys will count as missing, and the broken ones 
 struct Status {
     damaged_slots: u64,
     slots: String,
+    is_healing: bool,
     why_unhealed: String,
     unreplaced_files: u64,
     why_unreplaced: String,
@@ -114,8 +115,7 @@ impl Node {
             if is_scrubbing && !status.scrub_error.is_empty() {
                 return Err(format!("the scrub cannot go on: {}", status.scrub_error));
             }
-            let is_healing =
-                status.unreplaced_files > 0 || status.damaged_slots > 0 && status.why_unhealed.is_empty();
+            let is_healing = status.unreplaced_files > 0 || status.is_healing;
             if !is_scrubbing && !is_healing {
                 return Ok(status);
             }

@@ -2,10 +2,8 @@
 //! must ingest nothing else while it is changed here.
 
 use super::lost::{Lost, LostRange, behind};
-use crate::store::files::Files;
-use crate::store::key::{
-    ElementKey, Family, Generation, Key, NAME_MAX_BYTES, is_piece, prefix, split_row_key, time_key,
-};
+use super::repair::Repairs;
+use crate::store::key::{ElementKey, Family, Generation, Key, is_piece, prefix, split_row_key, time_key};
 use crate::store::lookup::slot_entries;
 use crate::store::sst::discard;
 use crate::store::{Entry, EntryParts, Reader, Row, StoreError, View};
@@ -52,10 +50,10 @@ pub struct RangeCopy {
     pub entries: Vec<Entry>,
 }
 
-impl View<'_> {
+impl RangeCopy {
     /// Reads the first part of a range that is not lost here too, up to about `max_bytes`.
-    pub fn copy_range(
-        &self,
+    pub fn read(
+        view: &View<'_>,
         generation: Generation,
         wanted: &EntryRange,
         max_bytes: usize,
@@ -63,12 +61,12 @@ impl View<'_> {
         let ((from, to), element) = (wanted.bounds(generation), wanted.element);
         let family = if element { Family::Element } else { Family::Row };
         let mut readable = Lost::from_iter((from < to).then_some(LostRange { family, from, to }));
-        for lost in self.lost().of(generation).filter(|lost| (lost.family != Family::Row) == element) {
+        for lost in view.lost().of(generation).filter(|lost| (lost.family != Family::Row) == element) {
             readable = readable.without(&LostRange { family, ..lost });
         }
         let mut range = readable.ranges().next().cloned().ok_or(StoreError::Lost)?;
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let mut scan = self.entries_between(family, generation, &range.from, &range.to);
+        let mut scan = view.entries_between(family, generation, &range.from, &range.to);
         while let Some((key, value)) = scan.next_entry()? {
             if bytes >= max_bytes {
                 range.to = key.to_vec();
@@ -80,23 +78,16 @@ impl View<'_> {
         }
         Ok(RangeCopy { range: range.entries(), entries })
     }
+}
 
-    /// Whether the row of this name is unknown.
-    pub fn has_lost_row(&self, generation: Generation, name: &[u8]) -> bool {
-        name.len() <= NAME_MAX_BYTES
-            && self.lost().meets(generation)
-            && matches!(self.row(generation, name), Err(StoreError::Lost))
-    }
-
-    fn lacks(&self, generation: Generation, entry: &EntryParts<'_>) -> Result<bool, StoreError> {
-        let found = match entry {
-            EntryParts::Row { name, .. } => self.row(generation, name).map(drop),
-            EntryParts::Element { name, version, sub } => {
-                self.element(&ElementKey::new(generation, name, *version, sub)).map(drop)
-            }
-        };
-        if matches!(found, Err(StoreError::Lost)) { Ok(true) } else { found.map(|()| false) }
-    }
+fn lacks(view: &View<'_>, generation: Generation, entry: &EntryParts<'_>) -> Result<bool, StoreError> {
+    let found = match entry {
+        EntryParts::Row { name, .. } => view.row(generation, name).map(drop),
+        EntryParts::Element { name, version, sub } => {
+            view.element(&ElementKey::new(generation, name, *version, sub)).map(drop)
+        }
+    };
+    if matches!(found, Err(StoreError::Lost)) { Ok(true) } else { found.map(|()| false) }
 }
 
 /// A pass over all rows, which brings back the lost entries of the time index.
@@ -107,7 +98,7 @@ pub struct TimeIndexPass {
     found: BTreeMap<Key, Bytes>,
 }
 
-impl Files {
+impl Repairs {
     /// Adds what is lost of these copies. Each must be of a moment between those of the two readers, and nothing may have
     /// been ingested since the first. What the memtables of either reader lack has then not changed since the last flush.
     /// The log must be durable up to the second.
@@ -117,7 +108,7 @@ impl Files {
             for entry in entries {
                 let parts = entry.parts().map_err(|why| StoreError::damaged("a copy", why, &entry.key))?;
                 let [before, after] =
-                    readers.map(|reader| reader.with_snapshot(|view| view.lacks(*generation, &parts)));
+                    readers.map(|reader| reader.with_snapshot(|view| lacks(view, *generation, &parts)));
                 let family = match parts {
                     EntryParts::Row { .. } => Family::Row,
                     EntryParts::Element { sub, .. } if is_piece(sub) && self.open.db.has(Family::Piece) => {

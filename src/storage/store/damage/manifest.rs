@@ -81,6 +81,11 @@ impl ListedFile {
         stored.max(self.summary.sequences.0)
     }
 
+    /// Whether all its entries are known to be this old. Compactions set old sequence numbers to 0.
+    pub fn is_as_old_as(&self, sequence: u64) -> bool {
+        self.summary.sequences.0 > 0 && self.summary.sequences.1 <= sequence
+    }
+
     /// Whether the entries of the other file hide this one's.
     pub fn is_below(&self, other: &ListedFile) -> bool {
         let epoch =

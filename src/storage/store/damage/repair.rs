@@ -2,14 +2,25 @@
 
 use super::lost::Lost;
 use super::replace::{damaged_among, file_path, replace};
-use super::{directories, suspects};
-use crate::store::files::Files;
+use super::{directories, needed_log, suspects};
+use crate::store::open_db::OpenDb;
 use crate::store::{Store, StoreError};
 use haypile_base::util::exit;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-impl Files {
+/// A store, for the work on its damage. It keeps that instance open.
+#[derive(Clone)]
+pub struct Repairs {
+    pub(super) open: Arc<OpenDb>,
+}
+
+impl Repairs {
+    pub fn of(store: &Store) -> Repairs {
+        Repairs { open: store.files().open }
+    }
+
     pub fn lost(&self) -> Lost {
         self.open.db.lost.get()
     }
@@ -22,6 +33,11 @@ impl Files {
             Some((number, (file_path(self.open.db.path(), number), file.size as u64)))
         };
         Ok(files.iter().filter_map(entry).collect())
+    }
+
+    /// Call it before the files get entries that only the log up to this LSN completes.
+    pub fn note_needed_log(&self, lsn: u64) {
+        needed_log::write(self.open.db.path(), lsn);
     }
 
     /// Has a file verified, and replaced if it is damaged.
@@ -72,7 +88,9 @@ impl Files {
             filled.map_err(StoreError::of_io(DOING))
         });
         directories::clear_staging(home).map_err(StoreError::of_io(DOING))?;
-        let store = Store::open_beside(open, &dir, filled?)?;
+        let replaced = filled?;
+        needed_log::write(&dir, needed_log::needed_lsn(home).unwrap_or(u64::MAX));
+        let store = Store::open_beside(open, &dir, replaced)?;
         if let Err(error) = directories::make_current(home, &dir) {
             if let Err(error) = directories::make_current(home, open.db.path()) {
                 tracing::error!(dir = %home.display(), %error, "a repair can be neither recorded nor undone: ending at once");

@@ -66,7 +66,9 @@ pub(super) fn replace(
     system_rows: Option<SystemCopy>,
 ) -> io::Result<u64> {
     let (mut manifest, mut count) = (Manifest::read(dir)?, 0);
-    let system_rows = system_rows.or_else(|| SystemCopy::read(dir, manifest.last_sequence));
+    let (system_rows, sequence) =
+        system_rows.zip(Some(manifest.last_sequence)).or_else(|| SystemCopy::read(dir)).unzip();
+    let are_current = sequence == Some(manifest.last_sequence);
     while let Some(number) = damaged.pop() {
         let Some(file) = manifest.files.get(&number).cloned() else { continue };
         // RocksDB may have begun files that it has not recorded.
@@ -76,7 +78,9 @@ pub(super) fn replace(
             dir,
             manifest: &manifest,
             file: &file,
-            system_rows: system_rows.as_ref(),
+            system_rows: system_rows
+                .as_ref()
+                .filter(|_| are_current || sequence.is_some_and(|of| file.is_as_old_as(of))),
             writer: TableWriter::create(&file_path(dir, next))?,
             lost: Vec::new(),
             names: Vec::new(),
@@ -103,7 +107,10 @@ pub(super) fn replace(
         tracing::error!(file = %path.display(), family, lost_ranges = ranges, "a damaged file is replaced by what can be read of it");
         count += 1;
     }
-    system_rows.iter().try_for_each(|rows| rows.write(dir, manifest.last_sequence))?;
+    system_rows
+        .filter(|_| are_current)
+        .iter()
+        .try_for_each(|rows| rows.write(dir, manifest.last_sequence))?;
     Ok(count)
 }
 
@@ -198,7 +205,7 @@ impl Rewrite<'_> {
         let is_unreadable = |key: &[u8]| db.get_pinned_cf(family, key).is_err();
         let mut entries = self.tombstones(&range, is_unreadable)?;
         if range.within(&[], &first).is_some() {
-            let why = "its system rows are damaged, and their copy is out of date";
+            let why = "its system rows are damaged, and their copy is out of date. Restore a backup, or give a node with other copies an empty directory";
             let rows = self.system_rows.ok_or_else(|| io::Error::other(why))?;
             for (key, value) in rows.0.iter().filter(|(key, _)| range.has(key) && is_unreadable(key)) {
                 entries.entry(key.to_vec()).or_default().1 = Some(value.clone());

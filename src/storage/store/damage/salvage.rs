@@ -2,10 +2,10 @@
 
 use super::directories;
 use super::lost::{Lost, LostRange};
+use super::repair::Repairs;
 use super::replace::NAMES_EXTENSION;
 use super::small_files::{self, if_there, sync_dir};
 use crate::own_files::{self, is_number};
-use crate::store::files::Files;
 use crate::store::key::{ElementKey, Family, Generation, element_key, split_row_key};
 use crate::store::row::{Body, Extra, Kind, STRING_PIECE_BYTES};
 use crate::store::{Reader, Row, Step, StoreError, View};
@@ -75,7 +75,7 @@ fn is_whole(
     }
 }
 
-impl Files {
+impl Repairs {
     /// The names that were seen in and below the damaged blocks. Some may be garbled, and others missing.
     pub fn names_near_damage(&self) -> Result<BTreeMap<Generation, BTreeSet<Vec<u8>>>, StoreError> {
         let mut all = BTreeMap::<_, BTreeSet<_>>::new();

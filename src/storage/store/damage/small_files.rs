@@ -2,7 +2,7 @@
 
 use crate::store::varint;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 pub(super) fn unknown(what: &str) -> io::Error {
@@ -28,6 +28,15 @@ pub(super) fn encode<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     texts.for_each(|text| put_text(&mut out, text));
     out.extend(crc32fast::hash(&out).to_be_bytes());
     out
+}
+
+/// Writes a file in place, which mostly needs no new blocks, and syncs it.
+pub(super) fn overwrite<'t>(path: &Path, texts: impl Iterator<Item = &'t [u8]>) -> io::Result<()> {
+    let (mut file, bytes) =
+        (fs::File::options().write(true).create(true).truncate(false).open(path)?, encode(texts));
+    file.write_all(&bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_data()
 }
 
 /// A missing file is an empty list.

@@ -1,12 +1,11 @@
 //! A second copy of a store's system rows, in a file of its own. No other node has them, and without them no slot could
-//! be found. The copy is not synced, and counts only while RocksDB's last sequence number is the one that it names.
+//! be found. It is written after each flush, with RocksDB's last sequence number, so after a crash it may lack the last.
 
 use super::small_files;
 use crate::store::key::{Generation, Key, prefix};
 use rocksdb::{DB, ReadOptions};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 const FILE: &str = "SYSTEM";
@@ -30,19 +29,14 @@ impl SystemCopy {
     pub fn write(&self, dir: &Path, sequence: u64) -> io::Result<()> {
         let sequence = sequence.to_be_bytes();
         let rows = self.0.iter().flat_map(|(key, value)| [&key[..], value]);
-        let bytes = small_files::encode([&sequence[..]].into_iter().chain(rows));
-        // Overwriting needs no new blocks.
-        let mut file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
-        file.write_all(&bytes)?;
-        file.set_len(bytes.len() as u64)
+        small_files::overwrite(&dir.join(FILE), [&sequence[..]].into_iter().chain(rows))
     }
 
-    /// None unless the file is whole and current.
-    pub(super) fn read(dir: &Path, sequence: u64) -> Option<SystemCopy> {
+    /// The rows and their sequence number. None unless the file is whole.
+    pub(super) fn read(dir: &Path) -> Option<(SystemCopy, u64)> {
         let texts = small_files::read(&dir.join(FILE)).ok()?;
-        let (_, rows) = texts.split_first().filter(|(first, _)| **first == sequence.to_be_bytes())?;
-        Some(SystemCopy(
-            rows.as_chunks().0.iter().map(|[key, value]| (Key::from_slice(key), value.clone())).collect(),
-        ))
+        let (sequence, rows) = texts.split_first()?;
+        let rows = rows.as_chunks().0.iter().map(|[key, value]| (Key::from_slice(key), value.clone()));
+        Some((SystemCopy(rows.collect()), u64::from_be_bytes(*sequence.first_chunk()?)))
     }
 }

@@ -1,7 +1,11 @@
+//! Damages stores, and compares them with twins that are whole.
+
 use crate::store::key::Family;
 use crate::store::row::{Body, Kind, Version};
 use crate::store::testing::{TestStore, compact, compact_range, slot_of};
-use crate::store::{Cached, Due, ElementKey, FileError, Generation, Row, Step, StoreError, verify_file};
+use crate::store::{
+    Cached, Due, ElementKey, FileError, Generation, RangeCopy, Repairs, Row, Step, StoreError, verify_file,
+};
 use fastrand::Rng;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -25,13 +29,16 @@ fn filled(dir: &Path, seed: u64) -> TestStore {
         ..Row::string(Vec::new())
     };
     GENERATIONS.iter().for_each(|of| test.put(*of, b"long", long.clone()));
-    let (files, mut pins) = (test.store.files(), Vec::new());
+    let (files, mut pins) = (Repairs::of(&test.store), Vec::new());
     for flush in 1..=4 {
         if flush == 3 && seed % 2 == 1 {
             files
                 .open
                 .db
-                .create(Family::Piece, &test.store.files().open.sst_builder.fresh(Family::Piece).clone())
+                .create(
+                    Family::Piece,
+                    &Repairs::of(&test.store).open.sst_builder.fresh(Family::Piece).clone(),
+                )
                 .unwrap();
         }
         for _ in 0..KEYS / flush {
@@ -57,7 +64,7 @@ fn filled(dir: &Path, seed: u64) -> TestStore {
 }
 
 fn files_of(test: &TestStore) -> Vec<(u64, (PathBuf, u64))> {
-    test.store.files().list().unwrap().into_iter().collect()
+    Repairs::of(&test.store).list().unwrap().into_iter().collect()
 }
 
 fn flip(path: &Path, offset: u64) {
@@ -91,11 +98,13 @@ fn compare(test: &TestStore, good: &TestStore) -> usize {
 }
 
 fn heal(test: &TestStore, good: &TestStore) {
-    let files = test.store.files();
+    let files = Repairs::of(&test.store);
     for of in GENERATIONS {
         while let Some(range) = files.lost().of(of).next() {
-            let copy =
-                good.reader().with_snapshot(|view| view.copy_range(of, &range.entries(), 10_000)).unwrap();
+            let copy = good
+                .reader()
+                .with_snapshot(|view| RangeCopy::read(view, of, &range.entries(), 10_000))
+                .unwrap();
             files.heal(&[(of, copy)], [&test.reader(), &test.reader()]).unwrap();
         }
     }
@@ -144,9 +153,9 @@ fn after_any_damage_every_entry_is_right_or_lost_and_a_copy_heals_the_rest() {
             drop(test);
             test = TestStore::open(&home);
         }
-        chosen.iter().for_each(|(number, _)| test.store.files().suspect(*number));
-        let damaged = test.store.files().take_damaged().unwrap();
-        test.store = test.store.files().repair(damaged).unwrap();
+        chosen.iter().for_each(|(number, _)| Repairs::of(&test.store).suspect(*number));
+        let damaged = Repairs::of(&test.store).take_damaged().unwrap();
+        test.store = Repairs::of(&test.store).repair(damaged).unwrap();
         let lost = compare(&test, &good);
         with_losses += u64::from(lost > 0);
         drop(test);
@@ -169,7 +178,7 @@ fn a_flip_anywhere_is_found_and_behind_the_data_it_loses_nothing() {
     let partitioned = "{index_type=kTwoLevelIndexSearch;partition_filters=true;metadata_block_size=64}";
     for table in ["{partition_filters=false}", partitioned] {
         for from_end in [1, 45, 70, 500, 1400] {
-            test.store.files().open.db.set_options(&[("block_based_table_factory", table)]).unwrap();
+            Repairs::of(&test.store).open.db.set_options(&[("block_based_table_factory", table)]).unwrap();
             compact_range(&test.store, Family::Row, None);
             let (number, (path, len)) = files_of(&test).pop().unwrap();
             let copy = dir.path().join("copy");
@@ -184,7 +193,7 @@ fn a_flip_anywhere_is_found_and_behind_the_data_it_loses_nothing() {
             }
             verify_file(&copy, &mut |_| Ok(())).unwrap();
             flip(&path, len - from_end as u64);
-            test.store = test.store.files().repair(vec![number]).unwrap();
+            test.store = Repairs::of(&test.store).repair(vec![number]).unwrap();
             assert_eq!((compare(&test, &good), test.store.lost()), (0, Default::default()), "{from_end}");
         }
     }
@@ -197,7 +206,7 @@ fn healing_leaves_alone_what_has_changed_since_the_damage() {
     compact_range(&test.store, Family::Row, None);
     let (number, (path, len)) = files_of(&test).pop().unwrap();
     flip(&path, len / 2);
-    test.store = test.store.files().repair(vec![number]).unwrap();
+    test.store = Repairs::of(&test.store).repair(vec![number]).unwrap();
     let change = |test: &mut TestStore| {
         for (key, (of, name, _)) in (0..KEYS).map(|key| (key, place(key))) {
             match key % 5 {
