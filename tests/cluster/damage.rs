@@ -6,11 +6,12 @@ use haypile_tests::args;
 use haypile_tests::damage::{flip_in, noise, wait_until_healed};
 use haypile_tests::disks::{Writers, assert_kept};
 use haypile_tests::filling::each;
-use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, assert_same, eventually, info, metrics, replicate, take_writes};
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Instant;
 
 const KEYS: usize = 1_000;
@@ -225,4 +226,31 @@ fn the_ages_of_the_last_scrub_and_backup_outlast_a_restart() {
     node.restart();
     eventually("it has recalled them", || are_recent(&node));
     assert!(admin_page(&node, "/readyz?strict").ends_with("\nready\n"));
+}
+
+#[test]
+fn slots_whose_transaction_records_are_damaged_hold_up_no_others_until_their_salvage() {
+    let mut cluster = Cluster::start(1, &Options::shards(1).with(&["--cluster-copies", "1"]));
+    take_writes(&cluster.nodes);
+    let node = &mut cluster.nodes[0];
+    // With one short key in a slot, a block has the ends of many.
+    let short = |key| noise(key as u64, 200);
+    each(&mut node.client(), 0..KEYS, |key| args!["SET", format!("k{key}"), short(key)]);
+    node.terminate();
+    assert!(flip_in(node, &short(7)[100..116]) > 0);
+    node.restart();
+    let read = || each(&mut node.client(), 0..KEYS, |key| args!["GET", format!("k{key}")]);
+    eventually("only damaged keys fail", || {
+        let wrong = read().into_iter().enumerate().filter(|(key, reply)| *reply != Value::Bulk(short(*key)));
+        let errors = Vec::from_iter(wrong.map(|(_, reply)| reply.error_text()));
+        (1..100).contains(&errors.len()) && errors.iter().all(|error| error.contains("damaged"))
+    });
+    let salvage = Command::new(haypile_binary())
+        .args(["salvage", "--yes", "-p", &node.port().to_string()])
+        .output()
+        .unwrap();
+    assert!(salvage.status.success(), "{salvage:?}");
+    eventually("all slots are served", || {
+        read().into_iter().enumerate().all(|(key, reply)| reply.is_nil() || reply == Value::Bulk(short(key)))
+    });
 }

@@ -359,3 +359,24 @@ fn a_log_that_the_files_rely_on_is_salvaged_only_on_request() {
     let (has_worked, said) = tool(&["salvage", dir.to_str().unwrap(), "--yes", "--accept-torn"]);
     assert!(has_worked, "{said}");
 }
+
+#[test]
+fn a_truncated_log_is_no_torn_tail() {
+    let mut server = Server::start(Options::shards(1).appendfsync("always"));
+    set(&server, 0..1);
+    cool(&mut server);
+    set(&server, 1..100);
+    server.kill9();
+    let (dir, sought) = (server.data_dir(), value(50));
+    for segment in fs::read_dir(dir.join("shard-000/log")).unwrap().map(|entry| entry.unwrap().path()) {
+        if let Some(at) = fs::read(&segment).unwrap().windows(16).position(|found| *found == sought[..16]) {
+            fs::File::options().write(true).open(segment).unwrap().set_len(at as u64).unwrap();
+        }
+    }
+    assert!(!tool(&["check", dir.to_str().unwrap()]).0);
+    assert!(server.refused_restart().contains("haypile salvage"));
+    let (has_worked, said) = tool(&["salvage", dir.to_str().unwrap(), "--yes"]);
+    assert!(has_worked && said.contains("lost writes: any table"), "{said}");
+    server.restart();
+    assert_eq!(failing(&server, 0..50), [0_u64; 0]);
+}

@@ -84,6 +84,9 @@ impl Source {
         let words: Vec<&[u8]> = head.into_iter().map(str::as_bytes).chain(bounds).collect();
         let reply = timeout(REPLY_WAIT, self.0.ask(&words)).await.map_err(|_| "it does not answer")?;
         let items = match reply.map_err(|error| error.to_string())? {
+            Value::Error(why) if why.starts_with("NOAUTH") => {
+                return Err("it wants a password: set masterauth on this node".into());
+            }
             Value::Error(why) => return Ok(Err(why)),
             Value::Array(items) => items,
             _ => Vec::new(),

@@ -10,7 +10,7 @@ use crate::primary::replica_list;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_engine::scheduler::messages::{Repair, SlotPosition};
 use haypile_storage::store::{EntryRange, RangeCopy, TimeIndexPass};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -136,6 +136,10 @@ async fn tidy(hub: &Hub, shard: ShardId, pass: &mut Option<TimeIndexPass>) -> Re
     shard::with_files_kept(hub, shard, async |state| {
         // No crash may bring back a slot's earlier data.
         shard::sync_log(&hub.cores, shard).await?;
+        // Until a flush, the files still say that slots have these ranges, and `haypile check` calls them damaged.
+        if state.damaged.is_empty() && pass.is_none() && !state.files.lost().is_empty() {
+            shard::take(&hub.cores, shard, || Repair::Flush).await?;
+        }
         let (files, begun) = (state.files, pass.take());
         *pass = on_store(move || {
             files.keep_lost_of(state.generations)?;

@@ -229,6 +229,10 @@ impl Change {
                 served.set_all(&unrecovered, &Role::Leaving(own.clone()));
                 self.of.served.replace(served.own());
                 map = map.assign(Some(Arc::new(served)));
+                // Clients wait only for the first attempt to heal them.
+                if !self.cores().published.damage.lock().why_unhealed.is_empty() {
+                    map = map.with_damaged(unrecovered);
+                }
             }
         }
         let message = |ticket| {

@@ -8,6 +8,7 @@ use haypile_base::slot::assignment::{Peer, Role};
 use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_commands::command::{Group, Spec, flag};
 use haypile_commands::program::block;
+use haypile_storage::store::StoreError;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,6 +136,9 @@ pub fn judge(
             Role::Primary if access.lapsed => return Verdict::Refuse(AWAITS_FENCE),
             Role::Primary if map.is_paused(table, slot) => (verdict, is_here) = (Verdict::Wait, true),
             Role::Primary => is_here = true,
+            Role::Leaving(_) if map.is_damaged(table, slot) => {
+                return Verdict::Refuse(ClientError::reading_failed(&StoreError::Lost));
+            }
             Role::Follows(_) if !write && (access.readonly || access.elsewhere == Elsewhere::Refuse) => {
                 is_here = true;
             }

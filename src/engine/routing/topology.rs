@@ -35,6 +35,8 @@ pub struct SlotMap {
     own: Option<Arc<Peer>>,
     /// Where commands without keys run.
     any_shard: ShardId,
+    /// Slots that this node cannot begin to serve, and for which clients should not wait.
+    damaged: Option<Arc<TableSlots>>,
 }
 
 impl SlotMap {
@@ -48,12 +50,21 @@ impl SlotMap {
             pause: None,
             own: None,
             any_shard: ShardId(0),
+            damaged: None,
         }
     }
 
     /// The same with other roles. None: classic mode.
     pub fn assign(&self, assigned: Option<Arc<Assignment>>) -> SlotMap {
         SlotMap { assigned, ..self.clone() }
+    }
+
+    pub fn with_damaged(&self, slots: TableSlots) -> SlotMap {
+        SlotMap { damaged: Some(Arc::new(slots)), ..self.clone() }
+    }
+
+    pub(crate) fn is_damaged(&self, table: TableId, slot: Slot) -> bool {
+        self.damaged.as_ref().is_some_and(|slots| set::holds(slots, table, slot))
     }
 
     /// The same for a node of a cluster with this address.

@@ -29,6 +29,7 @@ pub(super) fn take(step: Repair, local: &mut LocalShard, now_ms: u64) -> Replica
             flusher.request();
             return Replicated::Switched(std::mem::replace(&mut shard.data.store, *store).close());
         }
+        Repair::Flush => drop(flusher.request()),
         // A flush under way would bring the name tables back.
         Repair::EmptyCaches if shard.data.hot.is_frozen() => return NOT_YET,
         Repair::EmptyCaches => {

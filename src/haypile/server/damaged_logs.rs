@@ -89,7 +89,7 @@ pub(super) fn replace(config: &Config, data: &DataDir, fault: Fault) -> Result<(
             Fault::new(format!("reading the log of shard {shard}"), format!("{damage}. {why}"))
         })?;
         sometimes!(DamagedLogReplaced);
-        tracing::error!(shard, %damage, kept = %kept.display(), "a damaged log is replaced: other copies supply what it has lost");
+        tracing::error!(shard, %damage, kept = %kept.display(), "a damaged log is replaced: the data files or other copies have what it has lost");
     }
     Ok(())
 }

@@ -444,6 +444,9 @@ impl Cursor {
 
     /// Searches the rest of the file for frames and footers of this segment with the LSN `next` or a later one.
     pub fn remains(&mut self) -> Result<Remains, LogError> {
+        if self.is_truncated()? {
+            return Ok(Remains { found: true, durable: self.next, offset: self.offset });
+        }
         let mut remains = Remains::default();
         let mut buffer = vec![0; READ_BYTES + FRAME_HEADER_BYTES];
         let mut at = self.offset;
@@ -470,6 +473,18 @@ impl Cursor {
             }
             at += READ_BYTES as u64;
         }
+    }
+
+    /// Whether the file ends within the next frame. No crash does that, since a segment has its size before its first
+    /// frame. So whatever is cut off may have been durable.
+    fn is_truncated(&mut self) -> Result<bool, LogError> {
+        let left = self.file.size().map_err(read_error(&self.path))?.saturating_sub(self.offset);
+        if let Some(header) = self.frame_header()? {
+            return Ok(header.bytes as u64 > left);
+        }
+        let begins_frame =
+            self.peek(FRAME_HEADER_BYTES)?.iter().zip(frame::MAGIC.to_le_bytes()).all(|(a, b)| *a == b);
+        Ok(begins_frame && (1..FRAME_HEADER_BYTES as u64).contains(&left))
     }
 }
 

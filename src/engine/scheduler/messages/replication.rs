@@ -183,6 +183,8 @@ pub enum Repair {
     Hold,
     /// Ends that. Answered by `Store`.
     Release,
+    /// Asks for a flush. Answered by `Store`.
+    Flush,
     /// Goes on with another instance of the store, made under `Hold`. Answered by `Switched`.
     Switch(Box<Store>),
     /// The caches may have entries that the files have lost. Must be repeated until it is answered by `Store`.

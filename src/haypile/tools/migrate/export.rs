@@ -149,7 +149,9 @@ pub(crate) fn is_sharded(server: &Server) -> bool {
 
 /// Receives a snapshot up to its end mark. Returns its length without the mark, which has been written to the file too.
 fn receive(stream: &mut Stream, from: &Server, file: &File) -> Result<u64, String> {
-    let lost = |error: io::Error| format!("{from}: the copy was cut: {error}");
+    let lost = |error: io::Error| {
+        format!("{from}: the copy was cut: {error}. The node's log says why, for example damaged data")
+    };
     stream.write_all(b"SYNC\r\n").map_err(lost)?;
     let line = first_line(stream).map_err(lost)?;
     let mark = line.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
