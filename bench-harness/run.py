@@ -11,6 +11,7 @@ SCENARIOS = {
     "json-and-bloom": "the same for JSON documents and Bloom filters",
     "applications": "the same for sessions, timelines, backlogs and scripts; also at a fixed rate",
     "pages": "sorted sets in pages beside those without",
+    "scrub": "the CPU time of a cold GET during a scrub and without",
     "ratios": "CPU per operation or throughput beside Redis, under redis-benchmark; also over TLS",
     "beside-redis": "throughput and latency of GET and SET beside Redis",
     "types-beside-redis": "CPU per operation on collections beside Redis, including range reads",

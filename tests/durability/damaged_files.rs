@@ -141,9 +141,10 @@ fn a_value_that_has_lost_elements_is_removed_and_listed() {
     let mut server = Server::start(Options::shards(1));
     fill_large(&server, "hash");
     each(&mut server.client(), 0..FIELDS, |field| args!["HSET", "whole", format!("f{field}"), "1"]);
-    cool(&mut server);
+    server.terminate();
     damage(&server, &value(KEYS + 500));
     damage(&server, &noise(u64::MAX, 200_000)[100_000..]);
+    server.restart();
     scrub(&server);
     wait_until_contained(&server);
     let mut client = server.client();
@@ -180,15 +181,21 @@ fn flushall_ends_the_damage() {
 fn a_node_starts_with_bad_system_rows_indexes_and_footers() {
     let mut server = Server::start(Options::shards(1));
     set(&server, 0..KEYS);
-    for from_end in [Some(8000), None, Some(1), Some(300), Some(1000)] {
+    for block in ["BuiltinBloomFilter", "system rows", "footer", "rocksdb.properties", "rocksdb.index"] {
         cool(&mut server);
         server.terminate();
         let path = data_files(&server).remove(0);
-        flip_bit(&path, from_end.map_or(20, |bytes| path.metadata().unwrap().len() - bytes));
+        let file = fs::read(&path).unwrap();
+        let offset = match block {
+            "system rows" => 20,
+            "footer" => file.len() as u64 - 1,
+            name => middle_of_block(&file, name).unwrap(),
+        };
+        flip_bit(&path, offset);
         server.restart();
         scrub(&server);
         wait_until_healed(&server);
-        assert_eq!(failing(&server, 0..KEYS), [0_u64; 0], "{from_end:?}");
+        assert_eq!(failing(&server, 0..KEYS), [0_u64; 0], "{block}");
     }
 }
 
@@ -379,4 +386,66 @@ fn a_truncated_log_is_no_torn_tail() {
     assert!(has_worked && said.contains("lost writes: any table"), "{said}");
     server.restart();
     assert_eq!(failing(&server, 0..50), [0_u64; 0]);
+}
+
+/// The middle of the block that has this name in a file's meta index.
+fn middle_of_block(file: &[u8], name: &str) -> Option<u64> {
+    let at = file.windows(name.len()).rposition(|found| found == name.as_bytes())?;
+    let mut bytes = file[at + name.len()..].iter();
+    let mut varint = || {
+        let len = bytes.clone().position(|byte| *byte < 0x80).unwrap() + 1;
+        (0..len).map(|n| u64::from(bytes.next().unwrap() & 0x7f) << (7 * n)).sum::<u64>()
+    };
+    Some(varint() + varint() / 2)
+}
+
+/// Flips a bit in the files of rows, of elements and of the time index, while a client writes and reads. Returns how many
+/// reads fail in the end.
+fn flip_in_all_families(place: fn(&[u8]) -> Option<u64>) -> usize {
+    let mut server = Server::start(Options::shards(1).memory_budget("128MiB"));
+    each(&mut server.client(), 0..KEYS, |key| args!["SET", format!("k{key}"), value(key), "EX", "100000"]);
+    fill_large(&server, "hash");
+    cool(&mut server);
+    let read = || {
+        let fields = each(&mut server.client(), KEYS..KEYS + FIELDS, |field| {
+            args!["HGET", "hash", format!("f{field}")]
+        });
+        let wrong = (KEYS..).zip(fields).filter(|(field, reply)| *reply != Value::Bulk(value(*field)));
+        let errors = Vec::from_iter(wrong.map(|(_, reply)| reply.error_text()));
+        assert!(errors.iter().all(|error| error.contains("checksum")), "{errors:?}");
+        errors.len() + failing(&server, 0..KEYS).len()
+    };
+    for path in data_files(&server) {
+        fs::read(&path).ok().and_then(|file| place(&file)).into_iter().for_each(|at| flip_bit(&path, at));
+    }
+    thread::scope(|scope| {
+        scope.spawn(|| scrub(&server));
+        for round in 1..=8 {
+            set(&server, round * 10_000..(round + 1) * 10_000);
+            read();
+        }
+    });
+    eventually("all are replaced", || status(&server)["unreplaced_files"] == 0);
+    assert_eq!(failing(&server, 10_000..90_000), [0_u64; 0]);
+    let failed = read();
+    // A compaction needs no filter, so the node may not have counted every file.
+    assert_ne!(status(&server)["damaged_files"], 0);
+    let (_, said) = check(&mut server);
+    assert!(!said.contains("Corruption"), "{said}");
+    failed
+}
+
+#[test]
+fn bad_data_blocks_in_all_families_give_no_wrong_reply_under_load() {
+    assert!(flip_in_all_families(|file| middle_of_block(file, "rocksdb.index").map(|end| end / 2)) < 200);
+}
+
+#[test]
+fn bad_indexes_in_all_families_lose_nothing_under_load() {
+    assert_eq!(flip_in_all_families(|file| middle_of_block(file, "rocksdb.index")), 0);
+}
+
+#[test]
+fn bad_filters_lose_nothing_under_load() {
+    assert_eq!(flip_in_all_families(|file| middle_of_block(file, "BuiltinBloomFilter")), 0);
 }
