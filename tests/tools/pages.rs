@@ -216,6 +216,7 @@ sessions! {
     cluster_applications: "docs/cluster-applications.md",
     codis: "docs/codis.md",
     configuration: "docs/configuration.md",
+    damage: "docs/damage.md",
     eviction: "docs/eviction.md",
     json: "docs/json.md",
     migrating: "docs/migrating.md",

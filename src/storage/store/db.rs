@@ -98,7 +98,7 @@ impl Store {
     ) -> Result<Store, StoreError> {
         loop {
             let error = match open().and_then(|open| Store::new(open, replaced)) {
-                Err(error) if error.is_damage() => error,
+                Err(error) if error.is_damage() || error.to_string().contains("Corruption") => error,
                 opened => return opened,
             };
             match replace_suspects(home, dir).map_err(StoreError::of_io("replacing a damaged file"))? {
@@ -257,7 +257,9 @@ impl Store {
     pub fn beyond_files(&self) -> Result<Generation, StoreError> {
         let mut beyond = self.lost().beyond();
         for family in self.open.db.existing(Family::OF_SLOTS) {
-            let mut iter = self.open.db.raw_iterator_cf(self.open.family(family));
+            let mut read = ReadOptions::default();
+            read.fill_cache(false);
+            let mut iter = self.open.db.raw_iterator_cf_opt(self.open.family(family), read);
             iter.seek_to_last();
             let last =
                 iter.key().and_then(|key| key.first_chunk()).map(|of| Generation(u32::from_be_bytes(*of)));

@@ -50,12 +50,19 @@ pub(super) fn damaged_among(dir: &Path, numbers: BTreeSet<u64>) -> io::Result<Ve
     Ok(damaged)
 }
 
-/// For a store that does not open: replaces the files that its errors have named. Returns how many were damaged.
+/// For a store that does not open: replaces the files that cause it. Returns how many were damaged.
 pub fn replace_suspects(home: &Path, dir: &Path) -> io::Result<u64> {
-    match damaged_among(dir, suspects::take(home))? {
-        damaged if damaged.is_empty() => Ok(0),
-        damaged => replace(home, dir, damaged, None),
+    let mut damaged = damaged_among(dir, suspects::take(home))?;
+    // RocksDB parses a file's properties before it verifies them, and then names no file. If the MANIFEST or a file cannot
+    // be read here, its error says so.
+    if damaged.is_empty()
+        && let Ok(manifest) = Manifest::read(dir)
+    {
+        let is_damaged =
+            |number: &u64| Table::open(&file_path(dir, *number)).is_ok_and(Table::has_damaged_end);
+        damaged.extend(manifest.files.into_keys().filter(is_damaged));
     }
+    if damaged.is_empty() { Ok(0) } else { replace(home, dir, damaged, None) }
 }
 
 /// Replaces files in `dir`, and returns how many. `system_rows` are read from their file unless they are given.

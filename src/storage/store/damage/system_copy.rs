@@ -17,6 +17,7 @@ impl SystemCopy {
     pub fn of(db: &DB) -> Result<SystemCopy, rocksdb::Error> {
         let (mut read, mut all) = (ReadOptions::default(), BTreeMap::new());
         read.set_iterate_upper_bound(prefix(Generation::FIRST).to_vec());
+        read.fill_cache(false);
         let mut rows = db.raw_iterator_opt(read);
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {

@@ -154,6 +154,11 @@ impl Table {
         Ok(Index { blocks, splits_keys })
     }
 
+    /// Whether the footer, the properties or an index is damaged.
+    pub fn has_damaged_end(mut self) -> bool {
+        matches!(self.meta_index().and_then(|meta| self.index(&meta)), Err(FileError::Damaged { .. }))
+    }
+
     /// Without a good index, the blocks are found by their checksums, up to the file's `largest` key. What lies behind
     /// the last that is found counts as one bad block.
     pub fn data_blocks(&mut self, largest: &[u8]) -> io::Result<Index> {

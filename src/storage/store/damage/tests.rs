@@ -223,3 +223,21 @@ fn healing_leaves_alone_what_has_changed_since_the_damage() {
     [&mut test, &mut good].into_iter().for_each(|store| store.flush(4));
     assert_eq!(compare(&test, &good), 0);
 }
+
+#[test]
+fn a_store_opens_whole_whatever_is_flipped_in_the_properties_and_the_footer() {
+    let dir = tempfile::tempdir().unwrap();
+    let good = filled(&dir.path().join("good"), 0);
+    compact_range(&good.store, Family::Row, None);
+    let (_, (path, len)) = files_of(&good).pop().unwrap();
+    let step = if std::env::var_os("HAYPILE_DAMAGES").is_some() { 1 } else { 37 };
+    for from_end in (1..1300).step_by(step) {
+        let copy = tempfile::tempdir().unwrap();
+        let home = copy.path().join("db");
+        Repairs::of(&good.store).open.link_to(&home).unwrap();
+        let file = home.join(path.file_name().unwrap());
+        fs::remove_file(&file).and_then(|()| fs::copy(&path, &file)).unwrap();
+        flip(&file, len - from_end);
+        assert_eq!(compare(&TestStore::open(&home), &good), 0, "{from_end}");
+    }
+}
