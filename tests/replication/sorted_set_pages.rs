@@ -179,7 +179,7 @@ fn a_new_member_reads_no_page_and_a_new_score_only_one() {
     // So long that the pages at both ends are in different blocks.
     let add = (0..500).fold("ZADD z".to_owned(), |line, at| format!("{line} {at} {at:050}"));
     assert_eq!(node.client().ask(&add), Value::Int(500));
-    node.end();
+    node.terminate();
     node.restart();
     let mut client = node.client();
     assert_eq!(client.ask("ZCARD z"), Value::Int(500));
