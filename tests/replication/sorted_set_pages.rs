@@ -176,19 +176,19 @@ fn a_replica_goes_on_with_pages_if_its_primary_refuses_info() {
 #[test]
 fn a_new_member_reads_no_page_and_a_new_score_only_one() {
     let mut node = Server::start(Options::shards(1).with(&["--direct-reads", "yes"]));
-    // So long that the pages at both ends are in different blocks.
+    // So long that the pages are in several blocks. A start reads the first.
     let add = (0..500).fold("ZADD z".to_owned(), |line, at| format!("{line} {at} {at:050}"));
     assert_eq!(node.client().ask(&add), Value::Int(500));
     node.terminate();
     node.restart();
     let mut client = node.client();
     assert_eq!(client.ask("ZCARD z"), Value::Int(500));
-    for (line, reads) in [("ZADD z 160 new".to_owned(), 0), (format!("ZADD z CH 330 {:050}", 1), 1)] {
+    for (line, reads) in [("ZADD z 160 new".to_owned(), 0), (format!("ZADD z CH 330 {:050}", 499), 1)] {
         let before = client.info("cold_reads");
         assert_eq!(client.ask(&line), Value::Int(1));
         assert_eq!(client.info("cold_reads") - before, reads, "{line}");
     }
-    assert_eq!(client.ask("ZRANK z new"), Value::Int(160));
+    assert_eq!(client.ask("ZRANK z new"), Value::Int(161));
 }
 
 #[test]
