@@ -33,6 +33,11 @@ pub mod disks {
     }
 }
 
+pub mod damage {
+    #[derive(Default)]
+    pub struct SharedDamage {}
+}
+
 pub mod disk_use {
     pub struct DiskUse;
 
