@@ -76,6 +76,20 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} is cut off from {{ $labels.ip }}:{{ $labels.port }}, whose slots it follows"
       action: "PKCLUSTER INFO SLOT there says which."
+  - alert: HaypileRegistryWithoutQuorum
+    expr: haypile_registry_failure_tolerance{of="nodes"} < 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} finds no quorum of the registry, so no node is failed over"
+      action: "haypile cluster status names the missing nodes and the next command."
+  - alert: HaypileNoNodeMayFail
+    expr: haypile_table_failure_tolerance{of="nodes", copies!="1"} < 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "Table {{ $labels.table }} would not survive another failure, as {{ $labels.instance }} sees it"
+      action: "Start or replace the nodes that haypile cluster status misses."
   - alert: HaypileFollowerBehind
     expr: haypile_follower_behind_records > 100000
     for: 5m
@@ -100,6 +114,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} cannot keep its archive"
       action: "INFO persistence there says why (archive_last_error)."
+  - alert: HaypileClusterBackupFails
+    expr: max by (job, kind) (haypile_cluster_backup_failing) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The cluster is not backed up ({{ $labels.kind }})"
+      action: "haypile cluster status says why."
   - alert: HaypileRestarted
     expr: >
       changes(process_start_time_seconds{job="haypile"}[10m]) > 0

@@ -5,7 +5,7 @@
     bench-harness/run.py beside-kvrocks --haypile PATH --perf FILE LOAD
 
 It fills both servers with strings, hashes, sorted sets and lists, and then runs each load on them in turns. Their table files
-are kept out of the page cache, and a turn lasts until the server's background work has ended. docs/benchmarks.md has the
+are kept out of the page cache, and a turn lasts until the server's background work has ended. bench-harness/README.md has the
 method. It needs about 10 GB of disk.
 """
 
@@ -44,7 +44,7 @@ def haypile_options(budget_mib: int) -> list[str]:
 
 
 def kvrocks_settings(budget_mib: int) -> dict[str, str | int]:
-    """The block cache and three memtables add up to haypile's budget. docs/benchmarks.md explains the others."""
+    """The block cache and three memtables add up to haypile's budget. bench-harness/README.md explains the others."""
     return {
         "bind": "127.0.0.1",
         "workers": 8,

@@ -12,6 +12,7 @@ import report
 from beside_kvrocks import Side, in_turns, is_filled, mark_filled, positive, running
 from kvrocks_loads import Load, Shape
 from kvrocks_results import HEAD
+from servers import Server
 
 
 class Data(Protocol):
@@ -21,13 +22,17 @@ class Data(Protocol):
     def loads(self) -> dict[str, Load]: ...
 
 
-def fill(side: Side, data: Data) -> None:
-    with subprocess.Popen(["redis-cli", "-p", side.port, "--pipe", "--pipe-timeout", "0"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as pipe:
+def send(server: Server, data: Data) -> None:
+    with subprocess.Popen(["redis-cli", "-p", server.port, "--pipe", "--pipe-timeout", "0"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as pipe:
         assert pipe.stdin is not None
         for words in data.fill():
             pipe.stdin.write((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
     if pipe.returncode != 0:
-        raise SystemExit(f"{side.directory.name} has refused a command of the fill")
+        raise SystemExit(f"{server.command[0]} has refused a command of the fill")
+
+
+def fill(side: Side, data: Data) -> None:
+    send(side, data)
     side.come_to_rest()
 
 

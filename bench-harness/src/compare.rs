@@ -2,12 +2,13 @@
 
 use crate::measure::exact;
 use crate::options::{Compare, Load};
-use crate::outcome::{Compared, Ratio, Side, Turn, curve};
+use crate::outcome::{Compared, Ratio, Side, Turn, curve, title};
 use crate::process::{self, Used};
 use crate::run::{self, Measured, NamedRun};
 use crate::server::{self, Unusable};
-use crate::workload;
+use crate::workload::{self, Workload};
 use dial::access::{Access, Server};
+use std::time::Duration;
 
 /// A server to compare.
 struct Endpoint {
@@ -40,7 +41,7 @@ pub fn compare(
     let endpoints: Vec<Endpoint> =
         options.endpoints.iter().map(|text| endpoint(text, options)).collect::<Result<_, _>>()?;
     let (mut tests, mut runs) = (Vec::new(), Vec::new());
-    for test in &options.load.tests {
+    for (test, rate) in tests_and_rates(options) {
         let mut sides: Vec<Side> = endpoints
             .iter()
             .map(|e| Side {
@@ -57,15 +58,20 @@ pub fn compare(
             let forth = 0..endpoints.len();
             let order: Vec<usize> = if round % 2 == 0 { forth.collect() } else { forth.rev().collect() };
             // With the same numbers again, writes would find what they had written, and reads what they had cached.
-            let seed = options.load.seed.wrapping_add((round as u64) << 32);
-            let load = Load { seed, ..options.load.clone() };
+            let step = if rate.is_some() { tests.len() as u64 } else { 0 };
+            let seed = options.load.seed.wrapping_add(((round as u64) << 32) + (step << 48));
+            let load = Load { seed, rate: rate.or(options.load.rate), ..options.load.clone() };
             for number in order {
                 let endpoint = &endpoints[number];
-                let (turn, run) = turn(endpoint, &endpoints, test, &load, options.output.quiet)?;
+                if rate.is_some() {
+                    await_rest(&endpoints);
+                }
+                let (turn, run) =
+                    turn(endpoint, &endpoints, work(options, &test)?, &load, options.output.quiet)?;
                 sides[number].turns.push(turn);
                 latencies[number].add(&run.latencies_us).expect("all have the same bounds");
                 if options.output.hdr_log.is_some() {
-                    runs.push((format!("{} {test}", endpoint.name), run));
+                    runs.push((format!("{} {}", endpoint.name, title(&test, rate)), run));
                 }
             }
         }
@@ -79,10 +85,43 @@ pub fn compare(
             let throughput = |t: &Turn| Some(t.outcome.throughput());
             side.throughput_ratio = Ratio::of(&figures(side, throughput), &figures(first, throughput));
         }
-        tests.push(Compared { test: test.clone(), sides });
+        tests.push(Compared { test, sides, rate });
         shown(tests.last().expect("one was pushed"));
     }
     Ok((tests, runs))
+}
+
+fn tests_and_rates(options: &Compare) -> Vec<(String, Option<f64>)> {
+    let tests = if options.command.is_empty() { options.load.tests.clone() } else { vec!["own".to_owned()] };
+    let mut rates: Vec<_> = options.rates.iter().copied().map(Some).collect();
+    if rates.is_empty() {
+        rates.push(None);
+    }
+    tests.iter().flat_map(|test| rates.iter().map(|rate| (test.clone(), *rate))).collect()
+}
+
+fn work(Compare { command, load, .. }: &Compare, test: &str) -> Result<Workload, Unusable> {
+    let work = match command.is_empty() {
+        true => workload::named(test, load.digits(), load.write_percent),
+        false => workload::own(command, load.digits()),
+    };
+    work.map_err(Unusable)
+}
+
+/// Waits for the servers' background work. One's compactions would otherwise be part of the next one's latency.
+fn await_rest(endpoints: &[Endpoint]) {
+    const PAUSE: Duration = Duration::from_millis(200);
+    const PAUSES_MAX: usize = 150;
+    const REST_SHARE: f64 = 0.2;
+    let cpu_s = || endpoints.iter().filter_map(Endpoint::used).map(|used| used.cpu_s).sum::<f64>();
+    for _ in 0..PAUSES_MAX {
+        let before = cpu_s();
+        std::thread::sleep(PAUSE);
+        if cpu_s() - before <= REST_SHARE * PAUSE.as_secs_f64() {
+            return;
+        }
+    }
+    eprintln!("a server is still busy with other work");
 }
 
 fn figures(side: &Side, figure: impl Fn(&Turn) -> Option<f64>) -> Vec<Option<f64>> {
@@ -92,11 +131,10 @@ fn figures(side: &Side, figure: impl Fn(&Turn) -> Option<f64>) -> Vec<Option<f64
 fn turn(
     endpoint: &Endpoint,
     all: &[Endpoint],
-    test: &str,
+    work: Workload,
     load: &Load,
     quiet: bool,
 ) -> Result<(Turn, Measured), Unusable> {
-    let work = workload::named(test, load.digits(), load.write_percent).map_err(Unusable)?;
     let known = || -> f64 {
         // CPU used by the other servers is not foreign either. The same server may be listed twice.
         let mut pids: Vec<u32> =

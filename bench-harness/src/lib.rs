@@ -142,7 +142,11 @@ fn report(json: &Path, html: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(json).map_err(|error| format!("{}: {error}", json.display()))?;
     let results = serde_json::from_str(&text)
         .map_err(|error| format!("{} is not what --json writes: {error}", json.display()))?;
-    refuse_other_file(html, &[&format!("{}haypile bench", report::START)])?;
-    let page = report::page(&results).map_err(|error| format!("no plot: {error}"))?;
+    let (start, page) = match html.extension().is_some_and(|of| of == "svg") {
+        true => (report::PICTURE_START.to_owned(), report::picture(&results)),
+        false => (format!("{}haypile bench", report::START), report::page(&results)),
+    };
+    refuse_other_file(html, &[&start])?;
+    let page = page.map_err(|error| format!("no plot: {error}"))?;
     std::fs::write(html, page).map_err(|error| format!("{}: {error}", html.display()))
 }

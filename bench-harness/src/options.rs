@@ -37,7 +37,7 @@ pub enum Action {
     Report {
         /// File that --json has written.
         json: PathBuf,
-        /// The page to write.
+        /// The page to write. If it ends in .svg, only the charts of `compare --rates` are written, as one picture.
         html: PathBuf,
     },
 }
@@ -52,12 +52,18 @@ pub struct Compare {
     /// Number of runs on each server.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
+    /// Run each test at these fixed rates, separated by commas, as with --rate. `report` draws latency against them.
+    #[arg(long, value_delimiter = ',', value_parser = rate, conflicts_with = "rate")]
+    pub rates: Vec<f64>,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
     pub load: Load,
     #[command(flatten)]
     pub output: Output,
+    /// A command of your own instead of tests, as in a single run.
+    #[arg(last = true)]
+    pub command: Vec<String>,
 }
 
 /// The load.

@@ -157,6 +157,19 @@ pub struct Compared {
     pub test: String,
     /// The results of each server.
     pub sides: Vec<Side>,
+    /// Which of `--rates` this is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<f64>,
+}
+
+impl Compared {
+    pub fn title(&self) -> String {
+        title(&self.test, self.rate)
+    }
+}
+
+pub fn title(test: &str, rate: Option<f64>) -> String {
+    rate.map_or_else(|| test.to_owned(), |rate| format!("{test} {rate}/s"))
 }
 
 /// The file format of `--json`, which `report` reads.

@@ -1,6 +1,6 @@
-//! Renders results as one self-contained HTML page.
+//! Renders results as one self-contained HTML page, or latencies at fixed rates as one picture.
 
-use crate::outcome::{Curve, Outcome, Results, SecondOutcome};
+use crate::outcome::{Compared, Curve, Outcome, Results, SecondOutcome, Side, median};
 use crate::show::{self, Row};
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
@@ -26,6 +26,80 @@ struct Line {
 /// What a page has before its title.
 pub const START: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>";
 
+pub const PICTURE_START: &str = "<svg class=\"haypile-bench\" xmlns=\"http://www.w3.org/2000/svg\"";
+
+/// Renders the plots of a comparison at fixed rates, one below the other.
+///
+/// # Errors
+/// There are none, or one cannot be drawn.
+pub fn picture(results: &Results) -> Result<String, Failed> {
+    let plots = match results {
+        Results::Comparison { tests, .. } => rate_plots(tests)?,
+        Results::Run { .. } => Vec::new(),
+    };
+    if plots.is_empty() {
+        return Err("a picture needs runs of `compare --rates` in which all replies were right".into());
+    }
+    let (width, height) = (SIZE.0, SIZE.1 as usize * plots.len());
+    let mut svg =
+        format!("{PICTURE_START} width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\">");
+    svg.push_str("<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n");
+    for (plot, at) in plots.iter().zip(0..) {
+        svg.push_str(&format!("<g transform=\"translate(0 {})\">{plot}</g>\n", at * SIZE.1));
+    }
+    Ok(svg + "</svg>\n")
+}
+
+/// For each test: p50 and p99 against the rate, and p99 over time at the highest rate.
+fn rate_plots(tests: &[Compared]) -> Result<Vec<String>, Failed> {
+    let (mut plots, ms) = (Vec::new(), |us: u64| (us as f64 / 1000.0).max(0.001));
+    let has_several = tests.iter().any(|of| of.test != tests[0].test);
+    for test in tests.chunk_by(|a, b| a.test == b.test) {
+        let name = if has_several { format!("{}: ", test[0].test) } else { String::new() };
+        let mut steps: Vec<_> = test.iter().filter_map(|of| Some((of.rate?, &of.sides[..]))).collect();
+        steps.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let Some(&highest) = steps.last() else { continue };
+        for (percentile, figure) in
+            [("p50", (|of| of.latency.p50_us) as fn(&Outcome) -> u64), ("p99", |of| of.latency.p99_us)]
+        {
+            let lines = lines_of_servers(&steps, |rate, side| {
+                vec![(rate, median(side.turns.iter().map(|turn| ms(figure(&turn.outcome))).collect()))]
+            });
+            plots.push(latency_plot(&format!("{name}{percentile} by rate"), &lines, &|rate| {
+                format!("{rate:.0}/s")
+            })?);
+        }
+        let lines = lines_of_servers(&[highest], |_, side| {
+            let seconds = joined(side.turns.iter().map(|turn| &turn.outcome));
+            seconds
+                .iter()
+                .filter(|of| of.operations > 0)
+                .map(|of| (of.second as f64, ms(of.latency.p99_us)))
+                .collect()
+        });
+        plots.push(latency_plot(&format!("{name}p99 by second at {}/s", highest.0), &lines, &|second| {
+            format!("{second} s")
+        })?);
+    }
+    plots.retain(|plot| !plot.is_empty());
+    Ok(plots)
+}
+
+/// Errors are quick and missing replies have no latency, so a rate with either is named instead of drawn.
+fn lines_of_servers(steps: &[(f64, &[Side])], points: impl Fn(f64, &Side) -> Vec<(f64, f64)>) -> Vec<Line> {
+    let mut lines: Vec<_> =
+        steps[0].1.iter().map(|of| Line { name: of.endpoint.clone(), points: Vec::new() }).collect();
+    for &(rate, sides) in steps {
+        for (line, side) in lines.iter_mut().zip(sides) {
+            match side.turns.iter().all(|turn| turn.outcome.is_right()) {
+                true => line.points.extend(points(rate, side)),
+                false => line.name.push_str(&format!(", failed at {rate}/s")),
+            }
+        }
+    }
+    lines
+}
+
 /// Renders the page.
 ///
 /// # Errors
@@ -45,9 +119,10 @@ pub fn page(results: &Results) -> Result<String, Failed> {
             }
         }
         Results::Comparison { tests, .. } => {
+            html.extend(rate_plots(tests)?);
             for test in tests {
                 let rows: Vec<_> = test.sides.iter().map(show::side_row).collect();
-                table(&mut html, &test.test, &show::COMPARISON, &rows);
+                table(&mut html, &test.title(), &show::COMPARISON, &rows);
                 let sides: Vec<_> = test
                     .sides
                     .iter()
@@ -142,7 +217,8 @@ fn latency_plot(title: &str, lines: &[Line], x_label: &dyn Fn(&f64) -> String) -
     if !least.is_finite() {
         return Ok(String::new());
     }
-    let (low, high) = (least * 0.8, most * 1.25);
+    // The library draws no lines below the first power of ten on the axis.
+    let (low, high) = (0.95 * 10_f64.powf(least.log10().floor()), most * 1.25);
     // There is a line for each multiple of a power of ten. Those without room for their names have none.
     let named: &[f64] = match (high / low).log10() {
         ..2.0 => &[1.0, 2.0, 3.0, 5.0, 7.0],
@@ -181,6 +257,7 @@ where
         let mut chart = ChartBuilder::on(&area)
             .caption(title, ("sans-serif", 16))
             .margin(8)
+            .margin_right(28)
             .x_label_area_size(28)
             .y_label_area_size(70)
             .build_cartesian_2d::<std::ops::Range<f64>, Y>(x, y)?;
@@ -193,8 +270,10 @@ where
             .draw()?;
         for (line, colour) in lines.iter().zip(COLOURS.iter().cycle()) {
             let style = colour.stroke_width(2);
+            // A single point makes no line.
+            let dot = if line.points.len() < 10 { 3 } else { 0 };
             chart
-                .draw_series(LineSeries::new(line.points.iter().copied(), style))?
+                .draw_series(LineSeries::new(line.points.iter().copied(), style).point_size(dot))?
                 .label(&line.name)
                 .legend(move |(x, y)| PathElement::new(vec![(x, y), (x + 16, y)], style));
         }

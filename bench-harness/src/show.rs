@@ -73,7 +73,7 @@ fn cells(name: &str, throughput: f64, latency: &Latency) -> Vec<String> {
 
 /// The lines of one test in a comparison: medians of the rounds, then ratios to the first server.
 pub fn comparison(test: &Compared) -> String {
-    let mut text = comparison_line(&test.test, &COMPARISON[1..]) + "\n";
+    let mut text = comparison_line(&test.title(), &COMPARISON[1..]) + "\n";
     for side in &test.sides {
         let Row { cells, notes } = side_row(side);
         text.push_str(&comparison_line(&format!("  {}", cells[0]), &cells[1..]));

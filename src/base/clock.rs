@@ -43,6 +43,12 @@ pub fn boot_ms() -> u64 {
     since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
 }
 
+/// The CPU time that this thread has used. It costs a system call.
+pub(crate) fn thread_cpu_nanos() -> u64 {
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64
+}
+
 /// Milliseconds since the epoch, for threads that have no `Clock`.
 pub fn now_ms() -> u64 {
     since_epoch().as_millis() as u64
@@ -58,6 +64,11 @@ impl Moment {
     pub fn now() -> Moment {
         let since = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
         Moment(since.tv_sec as u64 * 1_000_000_000 + since.tv_nsec as u64)
+    }
+
+    #[inline]
+    pub(crate) fn nanos(self) -> u64 {
+        self.0
     }
 
     /// Nanoseconds from an earlier moment to this one.

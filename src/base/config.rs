@@ -3,6 +3,7 @@
 //! This module knows the names and types of parameters. What a parameter does is up to the code that reads
 //! its field.
 
+pub mod client_limits;
 mod client_memory;
 mod data_dirs;
 mod edit;
@@ -10,10 +11,12 @@ mod file;
 mod flags;
 mod foreign;
 mod inert;
+mod locations;
 mod machine;
 mod param;
 mod redis_values;
 pub mod role;
+pub mod shared;
 #[cfg(test)]
 mod tests;
 mod toml_file;
@@ -38,6 +41,7 @@ use crate::keyevent::Classes;
 use crate::limits::{MEMORY_BUDGET_MIN_BYTES, MemoryBudget};
 use crate::metrics::slow::CommandLog;
 use crate::slot::SlotHash;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -90,6 +94,7 @@ pub struct Config {
     /// See `serves`.
     pub protected_mode: bool,
     pub maxclients: u32,
+    pub client_limits: client_limits::ClientLimits,
     /// Seconds; 0: never.
     pub timeout_s: u32,
     /// Seconds; 0: none.
@@ -146,6 +151,13 @@ pub struct Config {
     pub archive_base_hours: u32,
     pub archive_days: u32,
     pub archive_backlog_bytes: u64,
+    pub cluster_archive: String,
+    pub cluster_archive_seconds: u32,
+    pub cluster_archive_days: u32,
+    pub cluster_backup: String,
+    pub cluster_backup_seconds: u32,
+    pub cluster_backup_keep: u32,
+    pub cluster_backup_pause_ms: u32,
     pub databases: u32,
     pub instance_mode: InstanceMode,
     /// Empty: none. See `registry`.
@@ -153,6 +165,7 @@ pub struct Config {
     pub cluster_copies: u16,
     pub cluster_consistency: Consistency,
     pub cluster_layout: Layout,
+    pub cluster_config: bool,
     pub cluster_replace_seconds: u32,
     pub cluster_stop_wait_seconds: u32,
     pub cluster_rebalance: Rebalance,
@@ -219,6 +232,10 @@ pub struct Config {
     pub open_shards: u16,
     /// The keys of the parameters whose values were computed at startup. CONFIG REWRITE does not write them.
     pub computed: Vec<&'static str>,
+    /// The node's own values of the parameters that its cluster sets, by key.
+    pub overridden: BTreeMap<&'static str, String>,
+    /// All that the cluster sets, whether this node takes it or not.
+    pub cluster_values: BTreeMap<String, String>,
     /// None if the node neither stores its role nor takes a stored one.
     pub configured_role: Option<role::Configured>,
 }
@@ -349,7 +366,21 @@ impl Config {
     /// The replicas that a cluster's first table needs. With `majority`, they and the primary are most of the copies.
     fn consensus_level_min(&self) -> u32 {
         let is_majority = !self.cluster.is_empty() && self.cluster_consistency == Consistency::Majority;
-        if is_majority { u32::from(self.cluster_copies / 2) } else { 0 }
+        let is_from_map = self.computed.contains(&"cluster_consistency");
+        if is_majority && !is_from_map { u32::from(self.cluster_copies / 2) } else { 0 }
+    }
+
+    /// With the settings that a cluster's map has for its first table. The map then decides how many replicas a write
+    /// needs, and `consensus_level` stays only if it has asked for more than the consistency did.
+    pub fn with_first_table(&self, cluster_copies: u16, cluster_consistency: Consistency) -> Config {
+        let mut next = Config { cluster_copies, cluster_consistency, ..self.clone() };
+        if self.consensus_level == self.consensus_level_min() {
+            next.consensus_level = 0;
+        }
+        if !self.computed.contains(&"cluster_consistency") {
+            next.computed.push("cluster_consistency");
+        }
+        next
     }
 
     /// Limits `maxclients` to the number of clients that this process can serve. Returns whether it was
@@ -376,6 +407,7 @@ impl Config {
             return Err(format!("cores = {} but pin_cpus names only {pinned} CPUs", self.cores));
         }
         self.check_cluster_clients()?;
+        locations::check(self).map_err(|(name, why)| format!("{name}: {why}"))?;
         self.check_links()?;
         self.check_core_ports()?;
         if !self.aclfile.is_empty() && !self.users.is_empty() {

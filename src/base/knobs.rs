@@ -3,11 +3,11 @@
 //!
 //! A knob lowers a threshold, so that small data takes the paths of large data. `buggify!` takes a legal but rare way, once
 //! in so many times. `sometimes!` reports a rare state, which a long run must reach. `invariant!` is an
-//! assertion that is made only then. None of them may change a result.
+//! assertion that is made only then, and `agreed!` one across nodes. None of them may change a result.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
 
 pub const VARIABLE: &str = "HAYPILE_KNOBS";
 
@@ -67,6 +67,7 @@ named! {
     PagedMembers ("paged-members", 1..=300),
     PageMembers ("page-members", 2..=16),
     DropLink ("drop-link", 100..=5_000),
+    Preempt ("preempt", 2..=50),
 }
 
 named! {
@@ -90,17 +91,45 @@ named! {
     RecordsRecoveredFromReplica "records-recovered-from-replica",
     VoteAfterPowerCut "vote-after-power-cut",
     FailedElectionVoided "failed-election-voided",
+    VotersChanged "voters-changed",
+    RegistryLeaderSteppedDown "registry-leader-stepped-down",
     ArchiveResumedInSegment "archive-resumed-in-segment",
     ArchiveAtCutSegment "archive-at-cut-segment",
     PreparedRecovered "prepared-recovered",
     InDoubtCommitted "in-doubt-committed",
     InDoubtAborted "in-doubt-aborted",
+    VotesCollected "votes-collected",
+    MapWritten "map-written",
+    SlotsGivenUp "slots-given-up",
+    TermOpened "term-opened",
+    PlacementStored "placement-stored",
+    MovedKeysDeleted "moved-keys-deleted",
+    FlushBeingIngested "flush-being-ingested",
+    CommitRecordAlone "commit-record-alone",
+    LargeCommitPartlyLogged "large-commit-partly-logged",
+    LargeCommitPartlyApplied "large-commit-partly-applied",
+    ShareOpen "share-open",
+    BackupBeforeSync "backup-before-sync",
+    PrepareNotCopied "prepare-not-copied",
+    AllPrepared "all-prepared",
+    DecisionNotCopied "decision-not-copied",
+    DecidedNotFinished "decided-not-finished",
+    FinishNotCopied "finish-not-copied",
+    RetryBehindEarlierCommand "retry-behind-earlier-command",
+    TransactionSentInPieces "transaction-sent-in-pieces",
+    DroppedRecordsSaved "dropped-records-saved",
+    RewindSent "rewind-sent",
+    ReplicaCommitBegun "replica-commit-begun",
+    FullSyncNotYetDurable "full-sync-not-yet-durable",
+    ArchivePieceUnderWay "archive-piece-under-way",
+    ExpiredKeysFound "expired-keys-found",
 }
 
 const OFF: u64 = u64::MAX;
 static VALUES: [AtomicU64; KNOBS.len()] = [const { AtomicU64::new(OFF) }; KNOBS.len()];
-/// Set for each state until it is reached, while any knobs are in use.
-static AWAITED: [AtomicBool; SOMETIMES.len()] = [const { AtomicBool::new(false) }; SOMETIMES.len()];
+/// How often a process logs each state. The simulator aims faults at these lines.
+const REPORTS: i32 = 200;
+static REPORTS_LEFT: [AtomicI32; SOMETIMES.len()] = [const { AtomicI32::new(0) }; SOMETIMES.len()];
 
 static ARE_ON: AtomicBool = AtomicBool::new(false);
 
@@ -137,12 +166,12 @@ impl Knob {
 impl Sometimes {
     #[inline(always)]
     pub fn is_awaited(self) -> bool {
-        AWAITED[self as usize].load(Relaxed)
+        REPORTS_LEFT[self as usize].load(Relaxed) > 0
     }
 
     #[cold]
     pub fn report(self) {
-        AWAITED[self as usize].store(false, Relaxed);
+        REPORTS_LEFT[self as usize].fetch_sub(1, Relaxed);
         tracing::info!("sometimes: {}", SOMETIMES[self as usize]);
     }
 }
@@ -165,7 +194,24 @@ macro_rules! invariant {
     };
 }
 
-/// Logs the first time that this `Sometimes` is reached. The condition is not evaluated without knobs.
+/// Logs something on which all nodes must agree for ever, as in `agreed!(node, "the primary of term {term}")`. The stress
+/// test fails if the nodes' logs have two values for one subject. Nothing is evaluated without knobs.
+#[macro_export]
+macro_rules! agreed {
+    ($value:expr, $($subject:tt)+) => {
+        if $crate::knobs::are_on() {
+            $crate::knobs::log_agreed(format_args!($($subject)+), &$value);
+        }
+    };
+}
+
+#[doc(hidden)]
+#[cold]
+pub fn log_agreed(subject: std::fmt::Arguments<'_>, value: &dyn std::fmt::Debug) {
+    tracing::info!("agreed: {subject} = {value:?}");
+}
+
+/// Logs that this `Sometimes` is reached. The condition is not evaluated without knobs.
 #[macro_export]
 macro_rules! sometimes {
     ($state:ident) => {
@@ -190,7 +236,7 @@ pub fn list() -> String {
 pub fn set(list: &str) -> Result<(), String> {
     parse(list)?.into_iter().for_each(|(at, value)| VALUES[at].store(value, Relaxed));
     ARE_ON.store(true, Relaxed);
-    AWAITED.iter().for_each(|is_awaited| is_awaited.store(true, Relaxed));
+    REPORTS_LEFT.iter().for_each(|left| left.store(REPORTS, Relaxed));
     Ok(())
 }
 

@@ -59,6 +59,7 @@
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
+pub mod audit;
 pub mod clock;
 pub mod config;
 mod deprecated;
@@ -68,6 +69,7 @@ pub mod full_tables;
 pub mod keyevent;
 pub mod knobs;
 pub mod limits;
+pub mod meter;
 pub mod metrics;
 pub mod node_id;
 pub mod paging;

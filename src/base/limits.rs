@@ -3,8 +3,13 @@
 //! Every queue, buffer and cache takes its limit from here. This module depends on no other. Constants of
 //! file formats, protocols and commands stay with their code.
 
+pub mod audit;
+pub mod clients;
+pub mod cluster_backup;
 pub mod compare;
 pub mod distributed;
+pub mod hot_keys;
+pub mod pacing;
 
 use std::time::Duration;
 
@@ -362,10 +367,12 @@ pub const SLOT_HOLD_WAIT: Duration = Duration::from_millis(500);
 pub const ARCHIVE_HEAL_BYTES: usize = 16 << 20;
 /// How long the logs may take to reach the disk when a backup is made.
 pub const BACKUP_LOG_WAIT: Duration = Duration::from_secs(30);
-/// While logs grow, new records are sent to replicas at this interval, because each send costs the primary as
+/// Under load, new records are sent to replicas at this interval, because each send costs the primary as
 /// much as dozens of records. Records that a client waits for are sent sooner, to as many replicas as must
 /// have them.
 pub const REPLICA_BATCH_INTERVAL: Duration = Duration::from_millis(4);
+/// A node is under load when its clients write more records than this in one such interval.
+pub const REPLICA_AT_ONCE_RECORDS: u64 = 32;
 /// How long those replicas may take to acknowledge. After that, all other replicas are sent the records too,
 /// with whatever was written meanwhile.
 pub const REPLICA_ACK_WAIT: Duration = Duration::from_millis(1);
@@ -632,6 +639,8 @@ pub const SHARED_VALUE_MAX_BYTES: usize = 512 << 10;
 /// number, so it must not change.
 pub const SHARED_SCRIPTS_MAX: u64 = 1024;
 pub const SHARED_SCRIPTS_MAX_BYTES: usize = 4 << 20;
+/// The names and values of a cluster's parameters, which every poll of the registry returns.
+pub const SHARED_PARAMETERS_MAX_BYTES: usize = 16 << 10;
 /// How long a change of the shared state may wait for other changes.
 pub const SHARED_CHANGE_WAIT: Duration = Duration::from_secs(15);
 /// How long a node may take to put the shared state in force. After that, one that has stopped counts as silent.

@@ -4,6 +4,8 @@ pub mod commands;
 pub mod errors;
 pub mod latency;
 pub mod micros;
+pub mod ranking;
+pub mod recording;
 pub mod shard;
 pub mod slow;
 

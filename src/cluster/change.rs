@@ -3,11 +3,13 @@
 //! Each write is a compare-and-swap against the map that the new one was derived from, and uses an epoch that
 //! is given out only once. The same transaction appends an event that tells operators what has changed.
 
-use crate::entries::{EPOCH, EVENTS, MAP, from_json, to_json};
+use crate::entries::{EPOCH, EVENTS, MAP, TABLE, Table, from_json, to_json};
+use crate::invariants::check_next_map;
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
 use crate::registry::{Found, NEW, Registry};
 use haypile_base::clock::now_ms;
 use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::{invariant, sometimes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -74,6 +76,10 @@ pub struct MapRevision {
     /// The revision of the map's key.
     revision: u64,
     events: EventLog,
+    table: Option<Found>,
+    replaced: Map,
+    /// The epoch that is reserved for the next map.
+    epoch: u32,
 }
 
 /// Reserves the next epoch in the registry, and returns it with the revision that `write` needs.
@@ -86,14 +92,14 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
     if from_json::<Map>("the map", &there.value)? != *map {
         return Err("another process has changed the map".into());
     }
-    let before = MapRevision { revision: there.revision, events: EventLog::read(&found) };
+    let (revision, events, table) = (there.revision, EventLog::read(&found), found.get(TABLE).cloned());
     let there = found.get(EPOCH).ok_or("the registry has no epoch")?;
     let last: u32 = from_json("the epoch", &there.value)?;
     let next = last.max(map.epoch()) + 1;
     let text = next.to_string();
     let taken = registry.swap(&[(EPOCH, there.revision)], &[(EPOCH, &*text)], None).await;
     match taken.map_err(|error| error.to_string())? {
-        true => Ok((next, before)),
+        true => Ok((next, MapRevision { revision, events, table, replaced: map.clone(), epoch: next })),
         false => Err("another process is changing the map".into()),
     }
 }
@@ -104,14 +110,21 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
 /// The map was not written, or the outcome is unknown.
 pub async fn write(
     registry: &dyn Registry,
-    MapRevision { revision, events: mut noted }: MapRevision,
+    MapRevision { revision, events: mut noted, table, replaced, epoch }: MapRevision,
     map: &Map,
     event: Option<Event>,
 ) -> Result<(), String> {
-    let text = to_json(map);
+    let (text, table) = (to_json(map), Table::rewritten(table.as_ref(), map)?);
+    invariant!(map.epoch() == epoch, "map {} has the reserved epoch {epoch}", map.epoch());
+    invariant!(
+        from_json::<Map>("the map", text.as_bytes()).as_ref() == Ok(map),
+        "every node reads a map as it was written: {text}"
+    );
+    check_next_map(&replaced, map);
     for _ in 0..TRIES {
         let with = event.as_ref().map(|event| noted.with(std::slice::from_ref(event)));
         let (mut unchanged, mut entries) = (vec![(MAP, revision)], vec![(MAP, &*text)]);
+        entries.extend(table.as_deref().map(|table| (TABLE, table)));
         if let Some(with) = &with {
             unchanged.push((EVENTS, noted.revision()));
             entries.push((EVENTS, &**with));
@@ -131,6 +144,7 @@ pub async fn write(
             }
         }
         tracing::info!(epoch = map.epoch(), "the cluster has a new map");
+        sometimes!(MapWritten);
         return Ok(());
     }
     Err("others write to the registry all the time".into())

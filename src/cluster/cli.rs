@@ -7,9 +7,11 @@ use dial::access::{Access, Server};
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::Peer;
 use haypile_io::tls::rules::trust;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{env, fs, io};
+use tokio::runtime::{Builder, Runtime};
 
 /// The cluster that a command line names.
 #[derive(clap::Args)]
@@ -20,7 +22,7 @@ pub struct ClusterArgs {
     etcd: EtcdLogin,
     /// The cluster, as its nodes name it: haypile://HOST:PORT,HOST:PORT/NAME, etcd://, etcds:// or file:///DIRECTORY/NAME.
     #[arg(env = "HAYPILE_CLUSTER")]
-    cluster: String,
+    pub(crate) cluster: String,
 }
 
 #[derive(clap::Args)]
@@ -49,7 +51,7 @@ impl ClusterArgs {
         all.values().map(|entry| server_of(entry, &self.access)).collect()
     }
 
-    pub(crate) fn open(&self) -> Result<AnyRegistry, String> {
+    pub fn open(&self) -> Result<AnyRegistry, String> {
         let encryption = &self.access.encryption;
         if encryption.tls || self.cluster.starts_with("etcds:") {
             trust(encryption.rules()?);
@@ -85,13 +87,18 @@ pub fn is_confirmed(yes: bool, warning: &str) -> Result<bool, String> {
         return Ok(true);
     }
     println!("Type yes to go on:");
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(|error| error.to_string())?;
-    let is_yes = line.trim() == "yes";
+    let is_yes = read_answer()? == "yes";
     if !is_yes {
         println!("nothing is changed");
     }
     Ok(is_yes)
+}
+
+/// The next line that the operator types.
+pub(crate) fn read_answer() -> Result<String, String> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).map_err(|error| error.to_string())?;
+    Ok(line.trim().to_owned())
 }
 
 /// The user who runs this program, for the events.
@@ -103,8 +110,13 @@ pub(crate) fn operator() -> String {
     }
 }
 
-/// Runs a future to completion, for subcommands, which have no runtime.
+/// Runs a future to completion, on a thread without a runtime. The thread keeps one, since its connections to the
+/// registry end with it.
 pub(crate) fn wait_for<T>(what: impl Future<Output = T>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.map_err(|error| error.to_string())?.block_on(what))
+    thread_local!(static RUNTIME: Cell<Option<Runtime>> = const { Cell::new(None) });
+    let runtime = RUNTIME.take().map_or_else(|| Builder::new_current_thread().enable_all().build(), Ok);
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    let done = runtime.block_on(what);
+    RUNTIME.set(Some(runtime));
+    Ok(done)
 }

@@ -5,6 +5,8 @@
 //! newest record of a slot also has all older ones.
 
 use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup, all_as_text};
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
@@ -102,7 +104,31 @@ pub fn choose(
             chosen.insert((table, *slot), next);
         }
     }
+    if knobs::are_on() {
+        check_choice(map, slots, votes, &chosen);
+    }
     chosen
+}
+
+fn check_choice(map: &Map, asked: &TableSlots, votes: &BTreeMap<String, Vote>, chosen: &ChangedGroups) {
+    let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let has_voted = |node: &String| votes.contains_key(node);
+    for (name, new) in chosen {
+        let old = map.group(name.0, name.1);
+        invariant!(set::holds(asked, name.0, name.1), "the voters' promises cover {name:?}");
+        invariant!(old.has_majority(has_voted), "a majority of {old:?} has voted: {:?}", votes.keys());
+        invariant!(old.has(&new.primary), "only a member is elected: {old:?} to {new:?}");
+        invariant!(new.voters().eq(old.voters()), "an election keeps the voters: {old:?} to {new:?}");
+        invariant!(new.epoch > map.epoch(), "even a re-elected primary begins a term: {new:?}");
+        invariant!(
+            !votes[&new.primary].lossy || old.voters().all(has_voted),
+            "a node that may have lost records is elected only by all voters: {new:?}"
+        );
+        let has = |node: &String| newest[node].get(name).copied().unwrap_or_default();
+        for (node, _) in votes.iter().filter(|(node, vote)| old.has(node) && !vote.lossy) {
+            invariant!(has(node) <= has(&new.primary), "{node} has no newer record of {name:?}: {new:?}");
+        }
+    }
 }
 
 fn is_damaged(votes: &BTreeMap<String, Vote>, node: &str, (table, slot): (TableId, Slot)) -> bool {
@@ -226,19 +252,10 @@ pub fn accept_loss(
             )
             .clone();
             // The other copies keep their data until the new primary makes them members again.
-            let next = if copies.len() > 1 { copies.iter().copied().cloned().collect() } else { Vec::new() };
-            let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
-            let next = ReplicaGroup {
-                members,
-                next,
-                witness: None,
-                primary,
-                start,
-                epoch,
-                since_ms,
-                ..group.clone()
-            };
-            chosen.insert(name, next);
+            chosen.insert(
+                name,
+                with_one_member(group, (&primary, &votes[&primary]), copies, (epoch, since_ms)),
+            );
         }
     }
     chosen
@@ -272,22 +289,23 @@ pub fn begin_with_data(first: &Map, votes: &BTreeMap<String, Vote>, since_ms: u6
             nodes.truncate(group.members.len());
             let Some(primary) = nodes.first().map(|node| (*node).clone()) else { continue };
             nodes.sort();
-            let next = if nodes.len() > 1 { nodes.into_iter().cloned().collect() } else { Vec::new() };
-            let (members, start) = (vec![primary.clone()], votes[&primary].start.clone());
-            let group = ReplicaGroup {
-                members,
-                next,
-                witness: None,
-                primary,
-                start,
-                epoch,
-                since_ms,
-                ..group.clone()
-            };
-            chosen.insert(name, group);
+            chosen
+                .insert(name, with_one_member(group, (&primary, &votes[&primary]), nodes, (epoch, since_ms)));
         }
     }
     first.with(epoch, &chosen)
+}
+
+/// The group with a new primary as its only member. The others of the sorted `copies` are to join.
+fn with_one_member(
+    group: &ReplicaGroup,
+    (primary, vote): (&String, &Vote),
+    copies: Vec<&String>,
+    (epoch, since_ms): (u32, u64),
+) -> ReplicaGroup {
+    let next = if copies.len() > 1 { copies.into_iter().cloned().collect() } else { Vec::new() };
+    let (members, primary, start) = (vec![primary.clone()], primary.clone(), vote.start.clone());
+    ReplicaGroup { members, next, witness: None, primary, start, epoch, since_ms, ..group.clone() }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What a cluster keeps in its registry: the keys, and the values that have no module of their own. All values
 //! are JSON.
 
-use crate::map::{Map, NodeLocation};
+use crate::map::{FIRST, Map, NodeLocation};
 use crate::registry::Found;
 use crate::topology::Topology;
 use haypile_base::config::Config;
@@ -66,6 +66,9 @@ pub struct Entry {
     /// Its version keeps tables within their bounds on the disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bounds_tables: bool,
+    /// Its version takes the cluster's parameters, and changes of a table's copies and consistency.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_settings: bool,
     /// Its version takes part in distributed transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distributes: bool,
@@ -119,6 +122,21 @@ pub fn earlier_members(found: &BTreeMap<String, Found>) -> Result<Vec<String>, S
     Ok(earlier.into_iter().map(|(_, entry)| entry.address).collect())
 }
 
+/// Checks that the version of every node takes the settings that `what` names.
+pub fn all_take_settings(found: &BTreeMap<String, Found>, what: &str) -> Result<(), String> {
+    refuse_earlier(found, |entry| !entry.takes_settings, &format!("ignores {what}"))
+}
+
+/// Fails if the version of a node `is_too_old`. `lack` ends the error's sentence. Silent nodes count: they may come back.
+pub(crate) fn refuse_earlier(
+    found: &BTreeMap<String, Found>,
+    is_too_old: impl Fn(&Entry) -> bool,
+    lack: &str,
+) -> Result<(), String> {
+    let old = entries(found)?.into_iter().find(|(_, entry)| is_too_old(entry));
+    old.map_or(Ok(()), |(_, old)| Err(format!("{} has an earlier version, which {lack}", old.address)))
+}
+
 /// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
 pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
     let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));
@@ -131,7 +149,8 @@ pub(crate) fn map_of(found: &BTreeMap<String, Found>) -> Result<Map, String> {
     from_json("the map", &map.value)
 }
 
-/// The settings of the first table. The first node writes them, and all others must match.
+/// The settings of the first table. The first node writes them, and all others must match. Once a map has other
+/// copies or another consistency, they are written here with it, which keeps out earlier versions that would ignore them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     pub slots: u16,
@@ -148,6 +167,22 @@ impl Table {
             copies: config.cluster_copies,
             consistency: config.cluster_consistency.word().into(),
         }
+    }
+
+    /// With the copies and the consistency that an operator has set, if any.
+    pub fn under(self, map: Option<&Map>) -> Table {
+        match map.and_then(|map| map.settings(FIRST)) {
+            Some((copies, consistency)) => Table { copies, consistency: consistency.to_owned(), ..self },
+            None => self,
+        }
+    }
+
+    /// The value that must replace the registry's when this map is written, if any.
+    pub fn rewritten(there: Option<&Found>, map: &Map) -> Result<Option<String>, String> {
+        let Some(there) = there else { return Ok(None) };
+        let before: Table = from_json("the table", &there.value)?;
+        let next = before.clone().under(Some(map));
+        Ok((next != before).then(|| to_json(&next)))
     }
 
     pub(crate) fn hash(&self) -> SlotHash {

@@ -4,7 +4,7 @@
 //! MOVE and SELECT in a script like it, and no copy goes to a node that is being drained.
 
 use crate::change::{Event, next_epoch, write};
-use crate::entries::{TABLE, Table, entries, from_json};
+use crate::entries::{TABLE, Table, entries, from_json, silent};
 use crate::map::{AddedTable, Map, UnknownFields};
 use crate::registry::{Found, Registry};
 use haypile_base::clock::now_ms;
@@ -56,9 +56,7 @@ fn settings(found: &BTreeMap<String, Found>, map: &Map, number: TableId) -> Resu
             return Err(NotAdded::Refused(format!("{address} has only {} `databases`", node.tables)));
         }
         if node.holds.contains(&number) {
-            return Err(NotAdded::NotNow(format!(
-                "{address} has yet to delete the data of a removed table with that number"
-            )));
+            return Err(NotAdded::NotNow(describe_blocked(&address, number)));
         }
     }
     let first = found.get(TABLE).ok_or_else(|| NotAdded::NotNow("the registry has no table".into()))?;
@@ -69,4 +67,22 @@ fn settings(found: &BTreeMap<String, Found>, map: &Map, number: TableId) -> Resu
         name.push('_');
     }
     Ok(AddedTable { number, name, copies, consistency, password: None, others: UnknownFields::default() })
+}
+
+/// Why no table can get this number yet. A drained node counts, too: it may have stopped before it deleted its copies.
+pub(crate) fn describe_blocked(address: &str, TableId(number): TableId) -> String {
+    format!(
+        "{address} has yet to delete the data of a removed table, which blocks the number {number}: if it is down, \
+         start it or run `haypile cluster replace {address}`"
+    )
+}
+
+/// A line for each number of a removed table that a silent node blocks.
+pub(crate) fn blocked_numbers(found: &BTreeMap<String, Found>, map: &Map) -> Result<Vec<String>, String> {
+    let (silent, mut lines) = (silent(found)?, Vec::new());
+    for (_, node) in entries(found)?.iter().filter(|(id, _)| silent.contains_key(id)) {
+        let removed = node.holds.iter().filter(|held| !map.has_table(**held));
+        lines.extend(removed.map(|number| describe_blocked(&node.address, *number)));
+    }
+    Ok(lines)
 }

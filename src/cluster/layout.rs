@@ -7,9 +7,11 @@
 //! groups again. All of that follows from the map alone, so it goes on after any further crash.
 
 use crate::entries::Entry;
+use crate::invariants::check_next_group;
 use crate::map::{Map, ReplicaGroup};
 use crate::membership::{self, Alive};
 use haypile_base::config::Layout;
+use haypile_base::invariant;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet};
@@ -74,11 +76,12 @@ pub fn due(
     alive: &Alive,
     has_arrived: impl Fn(&str) -> bool,
 ) -> Option<ReplicaGroup> {
-    match collector(map, group.table) {
+    let next = match collector(map, group.table) {
         Some(to) if *to == group.primary || !alive.nodes.contains(&**to) => None,
         Some(to) => step_towards(group, to, has_arrived(to)),
         None => membership::due(group, alive, has_arrived).or_else(|| with_common_witness(map, group, alive)),
-    }
+    };
+    next.inspect(|next| check_next_group(group, next))
 }
 
 /// The next step in making the node `to` the primary of a group.
@@ -133,6 +136,45 @@ pub fn roles_for_clients(
         }
     }
     changed
+}
+
+/// The tables that clients cannot always use, although each slot has a primary.
+#[derive(Default, PartialEq, Eq)]
+pub struct RestrictedTables {
+    single: BTreeSet<TableId>,
+    pub restoring: BTreeSet<TableId>,
+}
+
+impl RestrictedTables {
+    pub fn of(map: &Map) -> RestrictedTables {
+        RestrictedTables {
+            single: map.tables().filter(|table| map.is_single(*table)).collect(),
+            restoring: map.tables().filter(|table| map.restore_of(*table).is_some()).collect(),
+        }
+    }
+
+    /// Like `roles_for_clients`. The slots of a table that is being restored are undecided too.
+    pub fn roles_for_clients(&self, roles: &Assignment, own: &Arc<Peer>) -> Option<Assignment> {
+        let mut changed = roles_for_clients(roles, &self.single, own);
+        for (table, slots) in self.restoring.iter().filter_map(|table| Some((*table, roles.slots(*table)?))) {
+            changed.get_or_insert_with(|| roles.clone()).set(
+                table,
+                &set::all(slots),
+                &Role::Leaving(own.clone()),
+            );
+        }
+        let served = || changed.as_ref().unwrap_or(roles).own();
+        invariant!(
+            served().iter().all(|(table, slots)| !self.single.contains(table)
+                || roles.slots(*table) == Some(slots.len() as u16)),
+            "no node serves a part of a table with the layout single"
+        );
+        invariant!(
+            served().keys().all(|table| !self.restoring.contains(table)),
+            "no node serves a table that is being restored"
+        );
+        changed
+    }
 }
 
 #[cfg(test)]

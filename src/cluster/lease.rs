@@ -1,6 +1,7 @@
 //! A primary's lease: it may serve clients only while a majority of the voters has promised not to vote
 //! against it. Pure.
 
+use haypile_base::invariant;
 use std::collections::BTreeMap;
 
 /// How long a lease grant is valid, counted from when the heartbeat was sent. The voter counts from when it
@@ -23,11 +24,16 @@ impl Lease {
         let others = voters.filter(|voter| *voter != own);
         let mut sent: Vec<u64> = others.map(|voter| self.0.get(voter).copied().unwrap_or(0)).collect();
         sent.sort_unstable_by(|a, b| b.cmp(a));
-        match sent.len().div_ceil(2).checked_sub(1).and_then(|last| sent.get(last)) {
+        let until_ms = match sent.len().div_ceil(2).checked_sub(1).and_then(|last| sent.get(last)) {
             None => u64::MAX,
             Some(0) => 0,
             Some(sent_ms) => sent_ms + LEASE_MS,
-        }
+        };
+        invariant!(
+            2 * (1 + sent.iter().filter(|sent_ms| **sent_ms + LEASE_MS >= until_ms).count()) > 1 + sent.len(),
+            "a majority has granted a lease until {until_ms}: {sent:?}"
+        );
+        until_ms
     }
 }
 

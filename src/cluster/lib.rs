@@ -15,6 +15,7 @@
 //! | `topology` | whether clients are shown the nodes and their slots |
 //! | `map` | the cluster map and its replica groups |
 //! | `copies` | which slots have the same replicas |
+//! | `invariants` | what must hold between a map or a replica group and the next one |
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
 //! | `usage`, `clients` | a node's figures and its clients, for the console |
 //! | `shared` | the functions, scripts and users that all nodes share, as the registry keeps them |
@@ -30,10 +31,11 @@
 //! | `first_use` | adds the table of a database that a client begins to use |
 //! | `presence` | the events about nodes that fell silent or came back |
 //! | `space`, `placement`, `requests`, `inventory` | the planner's input, and how it picks nodes |
+//! | `voters`, `tolerance` | which nodes vote in the registry; how many nodes and racks may fail |
 //! | `plan` | the planner: which copies and primaries should move |
 //! | `balance` | when the cluster rebalances without an operator |
 //! | `orders` | operators' orders: drain, replace, move, rebalance |
-//! | `cli`, `view`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
+//! | `cli`, `view`, `backups`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
 //!
 //! # The map, and an election
 //!
@@ -89,11 +91,11 @@
 //!
 //! # The registry that nodes keep
 //!
-//! `registry` has one trait for three kinds of store: etcd, a file, and the nodes that the cluster's URL
-//! names. Those nodes replicate the registry with Raft (`openraft`). Each runs two threads for it: one for
+//! `registry` has one trait for three kinds of store: etcd, a file, and the cluster's own nodes. Three or five
+//! of them replicate the registry with Raft (`openraft`). Each node runs two threads for it: one for
 //! the protocol, and one for the disk.
 //!
-//! 1. `registry/raft/mod.rs` sends every request to the Raft leader. Any other member responds with the
+//! 1. `registry/raft/mod.rs` sends every request to the Raft leader. Any other node responds with the
 //!    leader's address. Requests arrive as HAYPILE-REGISTRY, and pass through a core and the replication
 //!    thread. For a read, the leader confirms with a majority that it still leads.
 //! 2. `registry/raft/store.rs` keeps the Raft log in one file, which is synced before anything is
@@ -102,8 +104,11 @@
 //!    tracks the time of leases, and it ends them through the log.
 //! 3. The first node of the URL forms the Raft group once all others have said that they have no state either
 //!    (`registry/raft/bootstrap.rs`). A member's id is stored in the file. A node that has lost the file is a
-//!    new member, because it has forgotten its vote. It replaces the lost member with the same address, or
-//!    else a silent member that its URL does not name.
+//!    new member, because it has forgotten its vote.
+//! 4. The cluster leader chooses the voters (`voters.rs`), and the Raft leader changes them by joint consensus
+//!    (`registry/raft/changes.rs`). While a node has an earlier version, those of the URL ask to vote instead.
+//! 5. A node looks for the leader at the nodes that it remembers (`registry/raft/search.rs`). Its requests carry
+//!    the cluster's id, so it never uses a second registry, which `registry/raft/invitations.rs` tries to prevent.
 //!
 //! # A copy that an operator moves
 //!
@@ -131,7 +136,8 @@
 //!
 //! # Invariants
 //!
-//! A change can break one of these rules without any test failing at once.
+//! A change can break one of these rules without any test failing at once. Under `HAYPILE_KNOBS`, each new map, election,
+//! plan, set of roles and Raft record is checked where it is made.
 //!
 //! - A primary's lease ends before any node that granted it may vote: `LEASE_MS` in `lease.rs` is shorter
 //!   than `LEASE_GRANT_MS` in `member.rs`.
@@ -153,6 +159,8 @@
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
+pub mod audit;
+pub mod backups;
 pub mod balance;
 pub mod change;
 pub mod cli;
@@ -163,6 +171,7 @@ mod deprecated;
 pub mod election;
 pub mod entries;
 pub mod first_use;
+mod invariants;
 pub mod inventory;
 pub mod layout;
 pub mod lease;
@@ -184,6 +193,8 @@ pub mod stopping;
 pub mod subcommands;
 #[cfg(test)]
 mod tests;
+pub mod tolerance;
 pub mod topology;
 pub mod usage;
 pub mod view;
+pub mod voters;

@@ -3,16 +3,21 @@
 //! The registry holds the map, and every node keeps a copy. Each change gets a new epoch, and is written only
 //! over the map that it was derived from.
 
+mod settings;
+
 use crate::topology::Topology;
-use haypile_base::config::{Consistency, Layout};
+use haypile_base::config::Layout;
 use haypile_base::disk_budget::TABLE_MIN_BYTES;
+use haypile_base::invariant;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
+use settings::Changes;
+pub use settings::Restore;
 use std::collections::BTreeMap;
 
 /// The table that every cluster has. Its number of copies and its consistency come from the nodes'
-/// configuration.
+/// configuration, until an operator changes them.
 pub const FIRST: TableId = TableId(0);
 
 /// A table that was added to a cluster.
@@ -32,7 +37,7 @@ pub struct AddedTable {
 impl AddedTable {
     /// How many replicas must have a write before the client gets its reply.
     pub fn level(&self) -> usize {
-        if self.consistency == Consistency::Majority.word() { usize::from(self.copies / 2) } else { 0 }
+        settings::level(self.copies, &self.consistency)
     }
 }
 
@@ -176,6 +181,7 @@ pub struct Map {
     bounds: BTreeMap<TableId, u64>,
     groups: BTreeMap<ReplicaGroup, SlotSet>,
     topology: Topology,
+    changes: Changes,
     others: UnknownFields,
 }
 
@@ -201,8 +207,8 @@ impl Map {
     }
 
     fn empty(epoch: u32, slots: u16, others: UnknownFields) -> Map {
-        let (added, slot_counts, single, bounds, groups, topology) = Default::default();
-        Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, others }
+        let (added, slot_counts, single, bounds, groups, topology, changes) = Default::default();
+        Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, changes, others }
     }
 
     /// Distributes all slots of a table. Each node becomes the primary of an equal share, or with the layout
@@ -245,21 +251,12 @@ impl Map {
             let witness = best_beside(&chosen, &nodes, &copied, copies).filter(|_| copies.is_multiple_of(2));
             let mut members: Vec<String> = chosen.into_iter().map(|at| nodes[at].id.clone()).collect();
             members.sort();
+            invariant!(members.len() == copies, "a new table has all {copies} copies: {members:?}");
             let witness = witness.map(|at| nodes[at].id.clone());
             let (primary, start) = (id.clone(), start.clone());
-            let (next, target, others) = (Vec::new(), None, UnknownFields::default());
-            let group = ReplicaGroup {
-                table,
-                members,
-                next,
-                witness,
-                primary,
-                heir: target,
-                start,
-                epoch,
-                since_ms,
-                others,
-            };
+            let (next, heir, others) = (Vec::new(), None, UnknownFields::default());
+            let group =
+                ReplicaGroup { table, members, next, witness, primary, heir, start, epoch, since_ms, others };
             self.groups.insert(group, slots);
         }
         self
@@ -298,6 +295,7 @@ impl Map {
         let (mut next, table) = (Map { epoch, ..self.clone() }, added.number);
         assert!(self.tables().all(|other| other != table), "a table is added once");
         next.added.insert(table, added);
+        next.changes.add_like_first(table);
         next.single.extend(self.single.get(&FIRST).map(|stage| (table, *stage)));
         for (group, slots) in self.groups_of(FIRST) {
             let group = ReplicaGroup { table, epoch, since_ms, ..group.clone() };
@@ -363,6 +361,7 @@ impl Map {
         next.slot_counts.remove(&table);
         next.single.remove(&table);
         next.bounds.remove(&table);
+        next.changes.remove(table);
         next.groups.retain(|group, _| group.table != table);
         next
     }
@@ -370,11 +369,6 @@ impl Map {
     /// The tables besides the first.
     pub fn added(&self) -> impl Iterator<Item = &AddedTable> {
         self.added.values()
-    }
-
-    /// How many copies a table should have. `first` is that number for the first table.
-    pub fn copies(&self, table: TableId, first: u16) -> u16 {
-        self.added.get(&table).map_or(first, |added| added.copies)
     }
 
     /// All slots of all tables.
@@ -385,6 +379,10 @@ impl Map {
     /// The numbers of all tables.
     pub fn tables(&self) -> impl Iterator<Item = TableId> {
         std::iter::once(FIRST).chain(self.added.keys().copied())
+    }
+
+    pub(crate) fn has_table(&self, number: TableId) -> bool {
+        self.tables().any(|table| table == number)
     }
 
     /// The layout that a table has, or is changing to.
@@ -464,6 +462,7 @@ impl Map {
 
     /// The next map, with new replica groups for some slots.
     pub fn with(&self, epoch: u32, changed: &ChangedGroups) -> Map {
+        invariant!(changed.iter().all(|(name, of)| name.0 == of.table), "slots stay in their table");
         let mut groups: BTreeMap<ReplicaGroup, SlotSet> = BTreeMap::new();
         for (group, slots) in &self.groups {
             for slot in slots {
@@ -527,6 +526,8 @@ struct StoredMap {
     tables: Vec<StoredTable>,
     #[serde(default, skip_serializing_if = "Topology::is_shown")]
     topology: Topology,
+    #[serde(default, skip_serializing_if = "Changes::is_empty")]
+    changes: Changes,
     #[serde(flatten)]
     others: UnknownFields,
 }
@@ -555,7 +556,7 @@ struct Range {
 
 impl From<Map> for StoredMap {
     fn from(map: Map) -> StoredMap {
-        let Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, others } = map;
+        let Map { epoch, slots, added, slot_counts, single, bounds, groups, topology, changes, others } = map;
         let mut ranges: BTreeMap<TableId, Vec<Range>> = BTreeMap::new();
         for (group, slots) in groups {
             ranges.entry(group.table).or_default().push(Range { slots, group });
@@ -582,6 +583,7 @@ impl From<Map> for StoredMap {
             tables: tables.collect(),
             ranges: first,
             topology,
+            changes,
             others,
         }
     }
@@ -591,12 +593,11 @@ impl TryFrom<StoredMap> for Map {
     type Error = String;
 
     fn try_from(stored: StoredMap) -> Result<Map, String> {
-        let StoredMap { format, epoch, slots, layout, max_disk_bytes, ranges, tables, topology, others } =
-            stored;
+        let StoredMap { format, epoch, slots, layout, max_disk_bytes, ranges, tables, topology, .. } = stored;
         if format != FORMAT {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
-        let mut map = Map { topology, ..Map::empty(epoch, slots, others) };
+        let mut map = Map { topology, changes: stored.changes, ..Map::empty(epoch, slots, stored.others) };
         map.single.extend(layout.map(|stage| (FIRST, stage)));
         map.bounds.extend(max_disk_bytes.map(|bytes| (FIRST, bytes)));
         map.read(FIRST, ranges)?;

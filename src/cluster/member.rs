@@ -3,8 +3,11 @@
 //! Pure: the caller passes in the time and carries the messages. Lease grants are forgotten when the process
 //! ends. Promises must be on disk before another node learns of them.
 
+use crate::lease::LEASE_MS;
 use crate::map::all_as_text;
 use crate::overview::Report;
+use haypile_base::invariant;
+use haypile_base::meter::Uses;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
@@ -13,6 +16,7 @@ use std::collections::BTreeMap;
 /// For this long after a lease grant, the voter does not vote against that primary. It must be longer than
 /// `LEASE_MS`.
 pub const LEASE_GRANT_MS: u64 = 3_000;
+const _: () = assert!(LEASE_MS < LEASE_GRANT_MS, "a lease ends before a node that granted it may vote");
 
 /// The message that every node sends to every other one at a fixed interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +46,9 @@ pub struct Heartbeat {
     /// travels as text, because the receiver may be unable to parse the map of a later version.
     #[serde(default)]
     pub map: Option<String>,
+    /// What the sender's clients take of `client_limits`.
+    #[serde(default, skip_serializing_if = "Uses::is_empty")]
+    pub uses: Uses,
 }
 
 /// A node's disk space, in bytes.
@@ -96,6 +103,7 @@ impl Member {
         let gives = heartbeat.epoch >= epoch && !self.promises.iter().any(is_called);
         let before = self.heard.get(&heartbeat.from).map_or(0, |heard| heard.granted_ms);
         let granted_ms = if gives { now_ms } else { before };
+        invariant!(granted_ms >= before, "a lease grant is never shortened: {before} to {granted_ms}");
         self.heard.insert(
             heartbeat.from.clone(),
             Heard { heartbeat: heartbeat.clone(), at_ms: now_ms, granted_ms },

@@ -5,7 +5,8 @@
 //! an election goes by the new ones.
 
 use crate::map::ReplicaGroup;
-use std::collections::BTreeSet;
+use crate::placement::Node;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes that send heartbeats.
 pub struct Alive<'a> {
@@ -68,6 +69,25 @@ fn witness_for(members: &[String], now: Option<&String>, alive: &Alive) -> Optio
     let candidates = now.into_iter().chain(alive.nodes.iter().copied().filter(may));
     // A node that is being drained is still better than no witness.
     candidates.min_by_key(|node| alive.leaving.contains(node)).map(|node| Some(node.to_owned()))
+}
+
+/// The group with a witness that shares a machine or a rack with fewer members, if there is one. A witness that fails
+/// together with one of two members leaves no majority.
+pub fn with_witness_apart(
+    group: &ReplicaGroup,
+    alive: &Alive,
+    nodes: &BTreeMap<String, Node>,
+) -> Option<ReplicaGroup> {
+    let rank = |id: &str| {
+        let (own, members) = (nodes.get(id)?, group.members.iter().filter_map(|member| nodes.get(member)));
+        let machines = members.clone().filter(|member| member.machine == own.machine).count();
+        let racks = members.filter(|member| !own.rack.is_empty() && member.rack == own.rack).count();
+        Some((alive.leaving.contains(id), machines, racks))
+    };
+    let now = rank(group.witness.as_ref()?)?;
+    let others = alive.nodes.iter().filter(|id| !group.has(id));
+    let (best, id) = others.filter_map(|id| Some((rank(id)?, *id))).min()?;
+    (best < now).then(|| ReplicaGroup { witness: Some(id.to_owned()), ..group.clone() })
 }
 
 #[cfg(test)]

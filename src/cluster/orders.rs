@@ -14,6 +14,7 @@ use crate::placement::NodeState;
 use crate::plan::{Plan, Step, plan};
 use crate::registry::{Found, Registry};
 use crate::requests::PlacementRequests;
+use crate::voters::{awaited_upgrades, slots_needing, votes};
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::progress::size;
@@ -30,7 +31,7 @@ const TRIES: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "lowercase")]
 pub enum Order {
-    /// Moves all copies off a node that is alive.
+    /// Moves all copies off a node that is alive, or off several, separated by commas.
     Drain { node: String },
     /// Cancels `Drain`.
     Keep { node: String },
@@ -55,13 +56,34 @@ pub struct Proposal {
     pub bytes: u64,
 }
 
+/// What `Order::Drain` does with a silent node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfSilent {
+    Refuse,
+    /// As `Order::Replace`, and the node gets no slots if it comes back.
+    Replace,
+}
+
 /// Computes what an order would do, without changing anything.
 ///
 /// # Errors
 /// Why the order cannot be carried out.
 pub async fn propose(registry: &dyn Registry, order: &Order) -> Result<Proposal, String> {
+    propose_with(registry, order, IfSilent::Refuse).await
+}
+
+pub(crate) async fn propose_with(
+    registry: &dyn Registry,
+    order: &Order,
+    if_silent: IfSilent,
+) -> Result<Proposal, String> {
     let found = registry.read().await.map_err(|error| error.to_string())?;
-    Ok(Cluster::read(&found)?.consider(order)?.2)
+    let cluster = Cluster::read(&found)?;
+    let (requests, _, mut proposal) = cluster.consider(order, if_silent)?;
+    for id in requests.drained.difference(&cluster.inventory.wishes.drained) {
+        proposal.lines.extend(cluster.why_vote_stays(registry, &found, id)?);
+    }
+    Ok(proposal)
 }
 
 /// Writes the order to the registry. `by` names the operator in the event.
@@ -69,10 +91,19 @@ pub async fn propose(registry: &dyn Registry, order: &Order) -> Result<Proposal,
 /// # Errors
 /// Why the order cannot be carried out, or that every attempt conflicted with another write.
 pub async fn give(registry: &dyn Registry, order: &Order, by: &str) -> Result<Proposal, String> {
+    give_with(registry, order, IfSilent::Refuse, by).await
+}
+
+pub(crate) async fn give_with(
+    registry: &dyn Registry,
+    order: &Order,
+    if_silent: IfSilent,
+    by: &str,
+) -> Result<Proposal, String> {
     for _ in 0..TRIES {
         let found = registry.read().await.map_err(|error| error.to_string())?;
         let cluster = Cluster::read(&found)?;
-        let (requests, balancer, proposal) = cluster.consider(order)?;
+        let (requests, balancer, proposal) = cluster.consider(order, if_silent)?;
         if requests == cluster.inventory.wishes && balancer.history == cluster.balancer.history {
             return Ok(proposal);
         }
@@ -116,19 +147,43 @@ pub async fn pin(registry: &dyn Registry, slots: &TableSlots, to: &str) -> Resul
 /// Requests that each node becomes the primary of an equal share of a table. Unlike slots that an operator has
 /// moved, these are left to automatic rebalancing afterwards.
 pub(crate) async fn spread(registry: &dyn Registry, table: TableId) -> Result<(), String> {
-    for _ in 0..TRIES {
-        let found = registry.read().await.map_err(|error| error.to_string())?;
-        let Cluster { map, inventory, mut balancer } = Cluster::read(&found)?;
+    let request = |Cluster { map, inventory, balancer }: &mut Cluster| {
         let takes = inventory.nodes.iter().filter(|(_, node)| node.state == NodeState::There && !node.leaves);
         let nodes: Vec<&String> = takes.map(|(id, _)| id).collect();
         let from = |at: usize| (usize::from(map.slots_in(table)) * at / nodes.len()) as u16;
-        let mut requests = inventory.wishes.clone();
         for (at, to) in nodes.iter().enumerate() {
             let slots = set::of((from(at)..from(at + 1)).map(|slot| (table, Slot(slot))));
             balancer.unpin(&slots);
-            requests.move_to(slots, (*to).clone());
+            inventory.wishes.move_to(slots, (*to).clone());
         }
-        let (text, history) = (to_json(&requests), to_json(&balancer.history));
+        true
+    };
+    change_requests(registry, request).await
+}
+
+/// Cancels the open moves of a table that is about to get the layout `single`. Otherwise each of them would
+/// move the whole table in turn.
+pub(crate) async fn withdraw_moves(registry: &dyn Registry, table: TableId) -> Result<(), String> {
+    let withdraw = |cluster: &mut Cluster| {
+        let withdrawn = cluster.inventory.wishes.withdraw(table);
+        cluster.balancer.unpin(&withdrawn);
+        !withdrawn.is_empty()
+    };
+    change_requests(registry, withdraw).await
+}
+
+/// Writes the placement requests and the state of rebalancing as `change` leaves them, unless it returns false.
+async fn change_requests(
+    registry: &dyn Registry,
+    change: impl Fn(&mut Cluster) -> bool,
+) -> Result<(), String> {
+    for _ in 0..TRIES {
+        let mut cluster = Cluster::read(&registry.read().await.map_err(|error| error.to_string())?)?;
+        if !change(&mut cluster) {
+            return Ok(());
+        }
+        let Cluster { inventory, balancer, .. } = cluster;
+        let (text, history) = (to_json(&inventory.wishes), to_json(&balancer.history));
         let unchanged = [(PLACEMENT_REQUESTS, inventory.revision), (BALANCE, balancer.revision)];
         let entries = [(PLACEMENT_REQUESTS, &*text), (BALANCE, &*history)];
         if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
@@ -138,26 +193,42 @@ pub(crate) async fn spread(registry: &dyn Registry, table: TableId) -> Result<()
     Err("others change the cluster all the time".into())
 }
 
-/// Cancels the open moves of a table that is about to get the layout `single`. Otherwise each of them would
-/// move the whole table in turn.
-pub(crate) async fn withdraw_moves(registry: &dyn Registry, table: TableId) -> Result<(), String> {
-    for _ in 0..TRIES {
-        let found = registry.read().await.map_err(|error| error.to_string())?;
-        let Cluster { inventory, mut balancer, .. } = Cluster::read(&found)?;
-        let mut requests = inventory.wishes.clone();
-        let withdrawn = requests.withdraw(table);
-        if withdrawn.is_empty() {
-            return Ok(());
+#[derive(PartialEq, Eq)]
+pub(crate) enum Draining {
+    NotOrdered,
+    UnderWay,
+    /// It has fallen silent since the order.
+    Silent,
+    /// Why it cannot end.
+    Blocked(String),
+    /// The node can be stopped.
+    Done,
+}
+
+/// The ids of these nodes. Unlike the addresses, they stay known when the cluster forgets a drained node.
+pub(crate) async fn ids(registry: &dyn Registry, nodes: &[String]) -> Result<Vec<String>, String> {
+    let cluster = Cluster::read(&registry.read().await.map_err(|error| error.to_string())?)?;
+    nodes.iter().map(|node| cluster.find(node, NodeState::There)).collect()
+}
+
+/// How far each of these nodes is.
+pub(crate) async fn draining(registry: &dyn Registry, ids: &[String]) -> Result<Vec<Draining>, String> {
+    let found = registry.read().await.map_err(|error| error.to_string())?;
+    let cluster = Cluster::read(&found)?;
+    let state = |id: &String| {
+        if let Some(why) = cluster.why_vote_stays(registry, &found, id)? {
+            return Ok(Draining::Blocked(why));
         }
-        balancer.unpin(&withdrawn);
-        let (text, history) = (to_json(&requests), to_json(&balancer.history));
-        let unchanged = [(PLACEMENT_REQUESTS, inventory.revision), (BALANCE, balancer.revision)];
-        let entries = [(PLACEMENT_REQUESTS, &*text), (BALANCE, &*history)];
-        if registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
-            return Ok(());
-        }
-    }
-    Err("others change the cluster all the time".into())
+        let is_needed = slots_needing(&cluster.map, id) > 0 || votes(&found, &registry.nodes(), id)?;
+        let is_silent = cluster.inventory.nodes.get(id).is_some_and(|node| node.state == NodeState::Silent);
+        Ok(match (cluster.inventory.wishes.drained.contains(id), is_needed) {
+            (false, _) => Draining::NotOrdered,
+            (true, true) if is_silent => Draining::Silent,
+            (true, true) => Draining::UnderWay,
+            (true, false) => Draining::Done,
+        })
+    };
+    ids.iter().map(state).collect()
 }
 
 /// A cluster, as the registry has it.
@@ -173,30 +244,35 @@ impl Cluster {
         Ok(Cluster { map, balancer: Balancer::read(found, &inventory)?, inventory })
     }
 
+    fn why_vote_stays(
+        &self,
+        registry: &dyn Registry,
+        found: &BTreeMap<String, Found>,
+        id: &str,
+    ) -> Result<Option<String>, String> {
+        let (votes, address) = (votes(found, &registry.nodes(), id)?, self.inventory.address(id));
+        Ok(awaited_upgrades(found)?
+            .filter(|_| votes)
+            .map(|why| format!("{address} must keep running, because {why}")))
+    }
+
     /// The placement requests and the state of automatic rebalancing after this order, and what they would
     /// lead to.
-    fn consider(&self, order: &Order) -> Result<(PlacementRequests, Balancer, Proposal), String> {
+    fn consider(
+        &self,
+        order: &Order,
+        if_silent: IfSilent,
+    ) -> Result<(PlacementRequests, Balancer, Proposal), String> {
         let (mut requests, mut balancer) = (self.inventory.wishes.clone(), self.balancer.clone());
         let mut remark = None;
         match order {
-            Order::Drain { node } => {
-                let id = self.find(node, NodeState::There)?;
-                let address = self.inventory.address(&id);
-                if self.inventory.nodes[&id].state != NodeState::There {
-                    return Err(format!(
-                        "{address} is silent: `haypile cluster replace` has others copy what it had"
-                    ));
-                }
-                if !requests.drained.insert(id) {
-                    return Err(format!(
-                        "{address} is to be empty already: `haypile cluster status` says how far it is"
-                    ));
-                }
-            }
+            Order::Drain { node } => self.drain(node, if_silent, &mut requests)?,
             Order::Keep { node } => {
-                let id = self.find(node, NodeState::There)?;
-                if !requests.drained.remove(&id) {
-                    return Err(format!("{} is not being emptied", self.inventory.address(&id)));
+                for node in node.split(',') {
+                    let id = self.find(node, NodeState::There)?;
+                    if !requests.drained.remove(&id) {
+                        return Err(format!("{} is not being emptied", self.inventory.address(&id)));
+                    }
                 }
             }
             Order::Replace { node } => {
@@ -240,6 +316,32 @@ impl Cluster {
         let requests = if is_done { self.inventory.wishes.clone() } else { requests };
         proposal.lines.extend(remark.map(str::to_owned));
         Ok((requests, balancer, proposal))
+    }
+
+    fn drain(
+        &self,
+        nodes: &str,
+        if_silent: IfSilent,
+        requests: &mut PlacementRequests,
+    ) -> Result<(), String> {
+        for node in nodes.split(',') {
+            let id = self.find(node, NodeState::There)?;
+            let address = self.inventory.address(&id);
+            let is_silent = self.inventory.nodes[&id].state != NodeState::There;
+            if is_silent && if_silent == IfSilent::Refuse {
+                return Err(format!(
+                    "{address} is silent: `haypile cluster replace` has others copy what it had"
+                ));
+            }
+            if self.inventory.wishes.drained.contains(&id) {
+                return Err(format!(
+                    "{address} is to be empty already: `haypile cluster status` says how far it is"
+                ));
+            }
+            requests.given_up.extend(is_silent.then(|| id.clone()));
+            requests.drained.insert(id);
+        }
+        Ok(())
     }
 
     /// Finds the id of a node. After the loss of a data directory several ids have the same address, and the
@@ -371,9 +473,10 @@ impl Cluster {
 
     /// Describes an order for the event log.
     fn describe(&self, order: &Order) -> String {
-        let named = |name: &str| {
+        let one = |name: &str| {
             self.find(name, NodeState::There).map_or(name.to_owned(), |id| self.inventory.address(&id))
         };
+        let named = |names: &str| names.split(',').map(one).collect::<Vec<_>>().join(", ");
         match order {
             Order::Drain { node } => format!("wants {} to be empty", named(node)),
             Order::Keep { node } => format!("wants {} to keep its copies", named(node)),

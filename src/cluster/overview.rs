@@ -9,9 +9,11 @@ use crate::map::Map;
 use crate::registry::Found;
 use crate::usage::Usage;
 use haypile_base::limits;
+use haypile_base::metrics::ranking::Rankings;
+use haypile_base::util::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 
 /// A node's statistics, which it sends to the others with its heartbeats.
@@ -103,6 +105,7 @@ pub struct Overview {
 pub struct SharedOverview {
     newest: Mutex<Option<Arc<Overview>>>,
     requests: OnceLock<mpsc::Sender<ClientsRequest>>,
+    top_requests: OnceLock<mpsc::Sender<oneshot::Sender<Rankings>>>,
     stops_since_ms: OnceLock<u64>,
 }
 
@@ -111,12 +114,12 @@ pub type ClientsRequest = oneshot::Sender<Vec<NodeClients>>;
 
 impl SharedOverview {
     pub fn show(&self, overview: Overview) {
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(overview));
+        *locked(&self.newest) = Some(Arc::new(overview));
     }
 
     /// None if the node is in no cluster, or has made no overview yet.
     pub fn look(&self) -> Option<Arc<Overview>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.newest).clone()
     }
 
     /// Has this node's reports say that it is about to stop. Returns the time that they give.
@@ -139,6 +142,20 @@ impl SharedOverview {
     pub async fn clients(&self) -> Option<Vec<NodeClients>> {
         let (request, response) = oneshot::channel();
         self.requests.get()?.try_send(request).ok()?;
+        response.await.ok()
+    }
+
+    /// As `clients_requests`, for `top`.
+    pub fn top_requests(&self) -> mpsc::Receiver<oneshot::Sender<Rankings>> {
+        let (sender, receiver) = mpsc::channel(limits::ADMIN_CONNECTIONS_MAX);
+        assert!(self.top_requests.set(sender).is_ok(), "one task answers the requests");
+        receiver
+    }
+
+    /// As `clients`, for the busiest keys and clients of all nodes.
+    pub async fn top(&self) -> Option<Rankings> {
+        let (request, response) = oneshot::channel();
+        self.top_requests.get()?.try_send(request).ok()?;
         response.await.ok()
     }
 }

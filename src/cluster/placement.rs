@@ -2,6 +2,7 @@
 //! or a rack. Pure.
 
 use crate::map::{Map, ReplicaGroup};
+use haypile_base::invariant;
 use haypile_base::slot::set::SlotSet;
 use haypile_base::slot::{Slot, TableId};
 use std::cmp::Reverse;
@@ -170,6 +171,8 @@ impl<'p> NodeLoads<'p> {
     }
 
     pub(crate) fn set_primary(&mut self, row: &mut SlotPlan, to: usize) {
+        invariant!(self.takes(to) && row.members.contains(&to), "{} can be the primary", self.id(to));
+        invariant!(!row.is_table() || self.0[row.primary].tables > 0, "a table's primary was counted");
         self.0[row.primary].tables -= u64::from(row.is_table());
         row.primary = to;
         self.count_table(row);
@@ -177,6 +180,12 @@ impl<'p> NodeLoads<'p> {
 
     /// Replaces the member `from` of a slot by the node `to`.
     pub fn exchange(&mut self, row: &mut SlotPlan, from: usize, to: usize) {
+        invariant!(
+            row.members.contains(&from) && !row.members.contains(&to),
+            "an exchange of {from} for {to} keeps the number of copies: {:?}",
+            row.members
+        );
+        invariant!(self.has_space(to, row), "{} has space for {} bytes", self.id(to), row.bytes);
         self.0[from].cost = self.0[from].cost.saturating_sub(row.cost());
         self.count(to, row, true);
         row.members.retain(|member| *member != from);
@@ -352,6 +361,7 @@ impl<'p> NodeLoads<'p> {
             row.primary = to;
             moved += 1;
         }
+        invariant!(self.0[from].leads >= moved, "the slots that {} leads were counted", self.id(from));
         self.0[from].leads -= moved;
         self.0[to].leads += moved;
         moved > 0

@@ -9,6 +9,8 @@ use crate::layout::collector;
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
 use crate::placement::{NodeLoads, NodeState, SlotPlan, Unit};
 use haypile_base::config::Layout;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use std::collections::BTreeMap;
@@ -75,6 +77,10 @@ pub fn plan(map: &Map, inventory: &Inventory) -> Plan {
         }
         rows.append(&mut of_table);
     }
+    invariant!(
+        rows.iter().map(|row| row.slots().len()).sum::<usize>() == set::count(&map.all()),
+        "each slot is planned once"
+    );
     plan.lacking = fill(&mut loads, &mut rows);
     for row in rows.iter_mut().filter(|row| !row.is_stuck && row.unit != Unit::Part) {
         if let Some(to) = pin_of(&pins, row) {
@@ -98,7 +104,44 @@ pub fn plan(map: &Map, inventory: &Inventory) -> Plan {
     }
     (plan.copies, plan.primaries) = steps(&loads, &rows);
     plan.changed = begin(&loads, &rows);
+    if knobs::are_on() {
+        check(map, inventory, &plan.changed);
+    }
     plan
+}
+
+fn check(map: &Map, inventory: &Inventory, changed: &ChangedGroups) {
+    let running = |id: &String| inventory.nodes.get(id).filter(|node| node.state == NodeState::There);
+    for ((table, slot), new) in changed {
+        let (old, copies) = (map.group(*table, *slot), usize::from(map.copies(*table, inventory.copies)));
+        invariant!(
+            *old == ReplicaGroup { next: old.next.clone(), heir: old.heir.clone(), ..new.clone() },
+            "only a primary or an election changes voters and terms: {old:?} to {new:?}"
+        );
+        invariant!(new != old, "the planner does not write the same map again and again: {old:?}");
+        invariant!(running(&old.primary).is_some(), "slots move only from a running primary: {new:?}");
+        invariant!(
+            new.heir.iter().all(|to| *to != new.primary && new.copies().any(|node| node == to)),
+            "a leader transfer goes to another copy: {new:?}"
+        );
+        invariant!(
+            new.next.is_empty()
+                || new.next == old.next
+                || (copies.min(old.members.len())..=copies).contains(&new.next.len()),
+            "a change leads towards {copies} copies: {new:?}"
+        );
+        for id in new.joining().filter(|id| !old.next.contains(id)) {
+            invariant!(running(id).is_some_and(|node| !node.leaves), "{id} takes copies: {new:?}");
+        }
+    }
+    for (table, slots) in set::of(changed.keys().copied()) {
+        invariant!(
+            !map.is_single(table)
+                || is_in_parts(map, table)
+                || slots.len() == usize::from(map.slots_in(table)),
+            "{table:?} has the layout single, and moves as a whole"
+        );
+    }
 }
 
 type Pins<'r> = BTreeMap<(TableId, Slot), &'r str>;
@@ -150,7 +193,7 @@ fn is_needed(map: &Map, inventory: &Inventory) -> bool {
         || !inventory.wishes.moves.is_empty()
         || map.tables().any(|table| is_in_parts(map, table))
         || map.groups().any(|(group, _)| {
-            group.members.len() < usize::from(map.copies(group.table, inventory.copies))
+            group.members.len() != usize::from(map.copies(group.table, inventory.copies))
                 || !(group.next.is_empty() && group.heir.is_none())
                 || !group.members.iter().all(is_sound)
         })
@@ -183,7 +226,7 @@ fn slot_plan<'m>(
         || now.iter().any(|node| loads.is_bad(*node));
     let begun = if is_wanted { next.clone() } else { Vec::new() };
     let mut members: Vec<usize> = Vec::new();
-    for node in begun.into_iter().chain(now.iter().copied()) {
+    for node in [begun, now.clone()].into_iter().flat_map(|nodes| without_surplus(loads, &row, nodes)) {
         if members.len() < copies && !members.contains(&node) && !loads.is_bad(node) {
             members.push(node);
         }
@@ -192,6 +235,29 @@ fn slot_plan<'m>(
         members = if next.is_empty() { now } else { next };
     }
     SlotPlan { members, ..row }
+}
+
+/// Of more nodes than a slot should have copies, those that stay: the primary, and then nodes that answer, on other
+/// machines and in other racks. Among equals, those after the primary stay, as in a new table, so that all lose alike.
+fn without_surplus(loads: &NodeLoads, row: &SlotPlan, mut nodes: Vec<usize>) -> Vec<usize> {
+    if nodes.len() <= row.copies {
+        return nodes;
+    }
+    for kept in 0..row.copies {
+        let (staying, open) = nodes.split_at_mut(kept);
+        open.sort_by_key(|at| {
+            let conflicts = loads.conflicts(staying.iter().copied(), *at);
+            (
+                loads.is_bad(*at),
+                *at != row.primary,
+                !loads.takes(*at),
+                conflicts,
+                at.wrapping_sub(row.primary),
+            )
+        });
+    }
+    nodes.truncate(row.copies);
+    nodes
 }
 
 /// Finds nodes for the missing copies. Returns the slots for which there are too few nodes.
@@ -319,6 +385,7 @@ fn begin<'m>(loads: &NodeLoads<'m>, rows: &[SlotPlan<'m>]) -> ChangedGroups {
     let wanted = |row: &SlotPlan<'m>| {
         let mut next: Vec<&'m str> = row.members.iter().map(|at| loads.id(*at)).collect();
         next.sort_unstable();
+        invariant!(next.is_sorted_by(|a, b| a < b), "no node is planned to have two copies: {next:?}");
         if next.iter().eq(row.office.members.iter()) { Vec::new() } else { next }
     };
     let goes_on = |row: &SlotPlan<'m>, next: &[&str]| next.iter().eq(row.office.next.iter());

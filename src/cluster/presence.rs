@@ -3,6 +3,7 @@
 //! They have a log of their own in the registry, with a bound for each node, so that a node which keeps failing
 //! pushes out only its own events.
 
+use crate::audit;
 use crate::change::{self, Event};
 use crate::entries::from_json;
 use crate::registry::Found;
@@ -53,9 +54,10 @@ impl PresenceLog {
     }
 }
 
-/// The changes of the cluster and the events of its nodes, oldest first.
+/// The changes of the cluster and the events of its nodes and clients, oldest first.
 pub fn all_events(found: &BTreeMap<String, Found>) -> Result<Vec<Event>, String> {
     let mut of_nodes: Vec<Event> = PresenceLog::read(found)?.0.into_iter().map(|of| of.event).collect();
+    of_nodes.extend(audit::events(found)?);
     of_nodes.sort_by_key(|event| event.at_ms);
     let (mut of_nodes, mut all) = (of_nodes.into_iter().peekable(), Vec::new());
     // The changes keep their order, even if their authors' clocks differ.

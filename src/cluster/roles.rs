@@ -2,6 +2,8 @@
 
 use crate::map::Map;
 use crate::member::Member;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
@@ -67,7 +69,34 @@ impl LocalNode<'_> {
                 next.set(table, &promised, &Role::Leaving(primary.clone()));
             }
         }
+        if knobs::are_on() {
+            self.check(&next, map);
+        }
         next
+    }
+
+    fn check(&self, roles: &Assignment, map: &Map) {
+        let is_known = |table| roles.slots(table) == Some(map.slots_in(table));
+        for (group, slots) in map.groups().filter(|(group, _)| is_known(group.table)) {
+            let has_copy = group.copies().any(|node| node == self.id);
+            let may_lead =
+                group.primary == self.id && (group.start == self.start || group.members.len() == 1);
+            for slot in slots {
+                let role = roles.role(group.table, *slot);
+                invariant!(may_lead || !role.is_primary(), "only its primary serves {slot:?}: {group:?}");
+                invariant!(role.is_here() || !has_copy, "a copy of {slot:?} is not dropped: {group:?}");
+                invariant!(
+                    !role.is_here() || has_copy || group.members.len() == 1,
+                    "a node keeps {slot:?} unasked only while it has one copy: {group:?}"
+                );
+                invariant!(
+                    matches!(role, Role::Leaving(_))
+                        || !has_copy
+                        || !self.member.has_promised(group.table, *slot),
+                    "a voter takes no records of {slot:?} during an election: {role:?}"
+                );
+            }
+        }
     }
 
     /// False if another node has taken over the address. One link would then ask for the slots of both nodes,

@@ -5,9 +5,10 @@
 //! cluster that is restored from backups begins with the setting under which its keys were written.
 
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
 use serde::{Deserialize, Serialize};
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
 /// In the data directory.
 const FILE: &str = "topology";
@@ -44,10 +45,8 @@ impl Topology {
     /// The setting under which the data in this directory was written. Earlier versions wrote no file.
     pub fn read(data_dir: &Path) -> Result<Topology, String> {
         let file = data_dir.join(FILE);
-        let text = match fs::read_to_string(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Topology::Shown),
-            Err(error) => return Err(format!("{}: {error}", file.display())),
+        let Some(text) = if_there(fs::read_to_string(&file)).map_err(at_path(&file))? else {
+            return Ok(Topology::Shown);
         };
         let named = [Topology::Hidden, Topology::Shown].into_iter().find(|one| one.word() == text.trim());
         named.ok_or_else(|| format!("{} says neither hidden nor shown", file.display()))

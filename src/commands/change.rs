@@ -7,17 +7,19 @@ use crate::acl::Users;
 use crate::program::script::{add_libraries, add_library};
 use crate::script::{Libraries, Policy, Sha};
 use bytes::Bytes;
+use haypile_base::audit::{self, Author, Subject};
 use haypile_base::config::Password;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What a core asks of the replication thread about the state that the nodes of a cluster share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SharedRequest {
     /// Answered with the reply for the client with the id `by`.
-    Change { by: u64, change: Change },
+    Change { by: u64, author: Box<Author>, change: Change },
     /// Answered when this node has caught up after its start, and has those of the scripts that any node has.
     FindScripts(Vec<Sha>),
     /// Answered when the cores have this table, which is added to the cluster if it has none with that number.
@@ -41,6 +43,29 @@ pub enum Change {
     Libraries(LibraryChange),
     Users(UserChange),
     Parameters(Parameters),
+    /// Sets parameters for a whole cluster, by key. None leaves one to each node again.
+    ClusterParameters(BTreeMap<String, Option<String>>),
+}
+
+impl Change {
+    /// What the log and the events say of it, if anything.
+    pub fn audited(&self) -> Option<(Subject, String)> {
+        match self {
+            Change::LoadScript(_) | Change::FlushScripts | Change::Libraries(_) => None,
+            Change::Users(change) => Some((Subject::Users, change.audited())),
+            Change::Parameters(pairs) => Some((Subject::Parameters, audit::config_set(pairs))),
+            Change::ClusterParameters(all) => {
+                let shown = all.iter().map(|(key, value)| match value {
+                    Some(value) => format!("set {key} to {value:?}"),
+                    None => format!("unset {key}"),
+                });
+                Some((
+                    Subject::Parameters,
+                    format!("has {} for the cluster", shown.collect::<Vec<_>>().join(", ")),
+                ))
+            }
+        }
+    }
 }
 
 /// FUNCTION LOAD, RESTORE, DELETE or FLUSH.
@@ -76,6 +101,17 @@ pub enum UserChange {
 }
 
 impl UserChange {
+    /// What the log and the events say of it. The rules are left out, since they have the passwords.
+    pub fn audited(&self) -> String {
+        match self {
+            UserChange::Set { name, .. } => format!("has run ACL SETUSER {}", String::from_utf8_lossy(name)),
+            UserChange::Delete(names) => {
+                format!("has run ACL DELUSER {}", String::from_utf8_lossy(&names.join(&b' ')))
+            }
+            UserChange::Load { .. } => "has run ACL LOAD".to_owned(),
+        }
+    }
+
     /// Returns the reply. After an error, the caller must drop `users`.
     pub fn apply(&self, users: &mut Users) -> Result<Reply, ClientError> {
         match self {

@@ -111,7 +111,7 @@
 //! called a *program* (`program/`). It runs like any other command: within a turn, on the thread pool, or on
 //! several shards.
 //!
-//! 1. The frontend queues the commands after MULTI (`src/frontend/conn/exec.rs`). EXEC packs them into a
+//! 1. The frontend queues the commands after MULTI (`src/frontend/conn/run/exec.rs`). EXEC packs them into a
 //!    *block* (`program/block.rs`): one command whose arguments hold the others. Its handler runs them in
 //!    order on one `Tx`. If one of them fails, a savepoint rolls back that command's changes.
 //! 2. WATCH makes the shards that own its keys record when these change (`src/engine/shard/watches.rs`). The
@@ -129,7 +129,7 @@
 //!    or swapped, and these changes come first in its log record.
 //! 6. Pub/sub messages travel in the reply, as keyspace events do. The client's core sends them once the
 //!    program's writes are acknowledgeable, and replies to the client when they have been delivered
-//!    (`src/frontend/conn/state/pubsub.rs`).
+//!    (`src/frontend/conn/client/pubsub.rs`).
 //!
 //! Other commands about the connection or the server are not part of a block. They run before or after it.
 //!

@@ -7,15 +7,16 @@
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::common::latches::{self, Latches};
+use crate::damage;
 use crate::hub::Hub;
 use haypile_base::clock::now_ms;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::{CoreId, SlotHash, set};
-use haypile_engine::scheduler::messages::{
-    CoreRequest, CoreResponse, Message, Repair, Replicate, Replicated,
-};
+use haypile_base::slot::{CoreId, ShardId, SlotHash, set};
+use haypile_base::sometimes;
+use haypile_engine::scheduler::messages::{CoreRequest, Message, Replicate, Replicated};
 use haypile_replication::archive::BASE_ON_DISK;
 use haypile_replication::archive::ship::{ArchiveRequest, ArchiveRequests};
 use haypile_storage::binlog::Lsn;
@@ -178,19 +179,15 @@ async fn with_stage<T: Send + 'static>(
 
 /// Asks the shards, since the node's report lags. They lose no range while `shard_files` is locked.
 async fn refuse_damage(cores: &Cores) -> Result<(), String> {
-    let (mut slots, mut is_in_repair) = (Vec::new(), cores.published.damage.lock().unreplaced_files > 0);
-    for answer in cores.ask_each(|_| Replicate::Repair(Repair::Look)).await {
-        let Replicated::Store(state) = answer else { unreachable!("a shard answers what it is asked") };
-        slots.extend(state.damaged.iter().map(|(table, slot, _)| (*table, *slot)));
-        is_in_repair |= !state.files.lost().is_empty();
-    }
+    let has_unreplaced = cores.published.damage.lock().unreplaced_files > 0;
+    let (slots, shards) = damage::damaged(cores).await;
     if !slots.is_empty() {
-        let slots = set::shown_all(&set::of(slots));
+        let slots = set::shown_all(&slots);
         return Err(format!(
             "the slots {slots} are damaged: no backup is made until they are healed or salvaged"
         ));
     }
-    if is_in_repair {
+    if has_unreplaced || !shards.is_empty() {
         Err("a file is damaged: no backup is made until it is repaired".into())
     } else {
         Ok(())
@@ -199,6 +196,7 @@ async fn refuse_damage(cores: &Cores) -> Result<(), String> {
 
 /// Chooses the moment, and links the files as of it.
 async fn stage(hub: &Rc<Hub>, stops: impl Fn() -> bool + Send + 'static) -> Result<(Stage, u64), String> {
+    invariant!(hub.shard_files.try_lock().is_err(), "no shard moves or is repaired while a backup links it");
     refuse_damage(&hub.cores).await?;
     let latches = latch_between_records(hub).await?;
     // What RocksDB is given from here on may be newer than the moment.
@@ -213,12 +211,15 @@ async fn stage(hub: &Rc<Hub>, stops: impl Fn() -> bool + Send + 'static) -> Resu
             break moment;
         }
     };
-    hub.saves.lock().moment_lsns = ends.iter().map(|end| end.0).sum();
+    hub.saves.lock().moment_lsns = ends.iter().map(|(_, end)| end.0).sum();
     drop(latches);
-    let written = timeout(limits::BACKUP_LOG_WAIT, on_disk(&hub.cores, &ends)).await;
-    written.map_err(|_| "the logs could not be written to the disk in time")?;
+    sometimes!(BackupBeforeSync);
+    let written = timeout(limits::BACKUP_LOG_WAIT, hub.cores.sync_upto(&ends)).await;
+    if !written.map_err(|_| "the logs could not be written to the disk in time")? {
+        return Err(hub.cores.disk_failure().await);
+    }
     let disks = hub.cores.published.disks.clone();
-    let shards = files.into_iter().zip(ends).collect();
+    let shards = files.into_iter().zip(ends.into_iter().map(|(_, end)| end)).collect();
     let stage = blocking(move || Stage::link_on(&disks, shards, &settings, &stops)).await?;
     Ok((stage, time_ms))
 }
@@ -261,30 +262,12 @@ impl Drop for HeldWrites<'_> {
 }
 
 /// The ends of the logs at one moment, by shard, and when that was.
-async fn moment(hub: &Rc<Hub>) -> (Vec<Lsn>, u64) {
+async fn moment(hub: &Rc<Hub>) -> (Vec<(ShardId, Lsn)>, u64) {
     let (_held, began) = (HeldWrites(&hub.cores), Instant::now());
     hub.cores.ask_cores(CoreRequest::HoldForBackup(true)).await;
-    let mut ends = Vec::new();
-    for response in hub.cores.ask_cores(CoreRequest::LogEnds).await {
-        let CoreResponse::LogEnds(of_core) = response else {
-            unreachable!("cores answer what they are asked")
-        };
-        ends.extend(of_core.into_iter().map(|end| (end.shard, Lsn(end.lsn))));
-    }
-    ends.sort_unstable();
+    let ends = hub.cores.log_ends().await;
     tracing::debug!(held_us = began.elapsed().as_micros(), "the moment of a backup");
-    (ends.into_iter().map(|(_, end)| end).collect(), now_ms())
-}
-
-/// Waits until the logs are on disk up to these ends. It must not ask the shards as `Cores::sync_logs` does,
-/// because they may respond only after a flush, and flushes are stopped.
-async fn on_disk(cores: &Cores, ends: &[Lsn]) {
-    while cores.shards().zip(ends).any(|(shard, end)| cores.stable_lsns.upto(shard) < *end) {
-        cores.shards().zip(ends).for_each(|(shard, end)| cores.stable_lsns.want(shard, *end));
-        // Gives every core a turn.
-        cores.ask_cores(CoreRequest::LogEnds).await;
-        sleep(POLL_EVERY).await;
-    }
+    (ends, now_ms())
 }
 
 /// On a replica, waits until no record is applied on only some of its shards, and keeps the next one from

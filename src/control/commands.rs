@@ -2,7 +2,8 @@
 //! WAIT, SAVE and PKCLUSTER.
 
 use crate::backup;
-use crate::cluster::answer_shared;
+use crate::cluster::overview::top;
+use crate::cluster::{Cluster, answer_shared};
 use crate::codis;
 use crate::damage::{self, Comparer};
 use crate::hub::Hub;
@@ -12,6 +13,7 @@ use crate::redis::from_redis::{self, OWN_DATA};
 use crate::replica::discard::Discard;
 use crate::replica::links::LinkTo;
 use crate::slots::pkcluster;
+use bytes::Bytes;
 use haypile_base::clock::steady_after;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
@@ -29,14 +31,7 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
     }
     let reply = match ask {
         ReplicationRequest::Follow { client, host, port, force } => {
-            let run = move |hub: Rc<Hub>| async move {
-                if !force && would_replace_own_data(&hub, &host, port).await {
-                    end_connection(&hub, from, client);
-                    return Reply::Error(ClientError::new(format!("ERR {OWN_DATA}")));
-                }
-                replicate_from(&hub, host, port, force).await
-            };
-            return later(hub, from, ticket, run);
+            return later(hub, from, ticket, |hub| follow(hub, (from, client), (host, port), force));
         }
         ReplicationRequest::FollowNobody | ReplicationRequest::FollowNobodyByForce => {
             let force = ask == ReplicationRequest::FollowNobodyByForce;
@@ -53,6 +48,9 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
         ReplicationRequest::Registry(request) => {
             return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
         }
+        ReplicationRequest::Backup(request) => {
+            return later(hub, from, ticket, |hub| ask_backups(hub, *request));
+        }
         ReplicationRequest::Damage(args) => {
             return later(hub, from, ticket, |hub| damage::answer(hub, comparer.clone(), args));
         }
@@ -65,6 +63,10 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
         }
         ReplicationRequest::Migrate(plan) => {
             return later(hub, from, ticket, |hub| async move { migrate::run(&hub.cores, &plan).await });
+        }
+        ReplicationRequest::TopOfNode { duration_ms } => return record(hub, from, ticket, None, duration_ms),
+        ReplicationRequest::TopOfCluster { duration_ms } => {
+            return record(hub, from, ticket, hub.cluster.clone(), duration_ms);
         }
         ReplicationRequest::ClearHistory => clear_history(hub),
         ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),
@@ -91,6 +93,19 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
     hub.cores.respond(from, ticket, CoreResponse::Replication(reply));
 }
 
+async fn follow(
+    hub: Rc<Hub>,
+    (from, client): (CoreId, u64),
+    (host, port): (String, u16),
+    force: bool,
+) -> Reply {
+    if !force && would_replace_own_data(&hub, &host, port).await {
+        end_connection(&hub, from, client);
+        return Reply::Error(ClientError::new(format!("ERR {OWN_DATA}")));
+    }
+    replicate_from(&hub, host, port, force).await
+}
+
 /// Requests that change roles take turns.
 fn admit(hub: &Hub, ask: &ReplicationRequest) -> Result<(), ClientError> {
     let changes = matches!(
@@ -111,6 +126,22 @@ async fn fail_over(hub: Rc<Hub>, plan: FailoverPlan) -> Reply {
     answer(hub.failover.begin(plan).await)
 }
 
+/// The client's core makes the reply, since it knows which keys the client may read.
+fn record(hub: &Hub, from: CoreId, ticket: u64, cluster: Option<Rc<Cluster>>, duration_ms: u64) {
+    let cores = hub.cores.clone();
+    tokio::task::spawn_local(async move {
+        let rankings = match cluster {
+            Some(cluster) => Ok(top::of_cluster(&cluster, duration_ms).await),
+            None => top::own(&cores, duration_ms).await,
+        };
+        cores.respond(
+            from,
+            ticket,
+            rankings.map(Box::new).map_or_else(CoreResponse::Failed, CoreResponse::Rankings),
+        );
+    });
+}
+
 fn clear_history(hub: &Hub) -> Reply {
     hub.upstream.clear_history();
     Reply::Ok
@@ -119,6 +150,13 @@ fn clear_history(hub: &Hub) -> Reply {
 async fn ask_cluster(hub: &Hub, request: &[u8]) -> Reply {
     match &hub.cluster {
         Some(cluster) => cluster.answer(request).await,
+        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
+    }
+}
+
+async fn ask_backups(hub: Rc<Hub>, [request, payload]: [Bytes; 2]) -> Reply {
+    match &hub.cluster_backups {
+        Some(backups) => backups.answer(&request, payload).await,
         None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
     }
 }

@@ -2,6 +2,7 @@
 //! of them knows this struct.
 
 use crate::cluster::Cluster;
+use crate::cluster_backup::ClusterBackups;
 use crate::codis::context::CodisContext;
 use crate::codis::sent;
 use crate::codis::state::Codis;
@@ -47,6 +48,7 @@ pub struct Hub {
     pub orders: Rc<Orders>,
     /// None if this node is in no cluster.
     pub cluster: Option<Rc<Cluster>>,
+    pub cluster_backups: Option<ClusterBackups>,
     pub codis: Rc<CodisContext>,
     pub redis_backlogs: Rc<Backlogs>,
     /// Backups.
@@ -106,8 +108,8 @@ impl Hub {
             orders: orders.clone(),
             tables: Codis::default(),
         });
-        let redis_backlogs = Rc::default();
         Hub {
+            cluster_backups: cluster.clone().map(|of| ClusterBackups::new(cores.clone(), changes, of)),
             cores,
             relay,
             replicas,
@@ -120,7 +122,7 @@ impl Hub {
             orders,
             cluster,
             codis,
-            redis_backlogs,
+            redis_backlogs: Rc::default(),
             saves,
             verified: Cell::default(),
             shard_files: Mutex::default(),

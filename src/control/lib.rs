@@ -20,9 +20,11 @@
 //! | `slots` | roles in sharding mode; moves of slots; PKCLUSTER |
 //! | `codis` | moves of single keys, as codis-server makes them |
 //! | `cluster` | this node as a member of a cluster: heartbeats, elections, applying the map |
+//! | `cluster_backup` | this node's side of a whole cluster's backups and restores |
 //! | `hub` | creates all of these parts, and holds them |
-//! | `backup` | SAVE and BGSAVE |
 //! | `damage` | the scrubber; replaces damaged files, and heals or gives up what they have lost |
+//! | `disks` | finds failed disks, and moves shards between disks |
+//! | `backup` | SAVE and BGSAVE |
 //! | `commands` | runs the commands that cores pass to this thread |
 //! | `serve`, `thread` | the main loop, and how the thread is started |
 //!
@@ -49,8 +51,8 @@
 //!    record makes them the slot's data. Until the replica also has the rest of every transaction that a copy
 //!    has a part of (`primary/committed.rs`), its data counts as incomplete (`replica/incomplete.rs`).
 //! 4. **Stream.** Once a record is replicable, the primary reads it from the log (`common/log_reader.rs`) and
-//!    sends it. Records that clients wait for are sent at once, or a few together, and only to as many
-//!    replicas as must have them. All others are sent every few milliseconds (`primary/sending.rs`).
+//!    sends it at once. Under load, only records that clients wait for are sent at once, or a few together, and
+//!    only to as many replicas as must have them. All others are sent every few milliseconds (`primary/sending.rs`).
 //! 5. The replica splits each record into batches for its own shards, which log and apply them
 //!    (`replica/link/requests.rs`), as one transaction if they belong together. Then it acknowledges the record.
 //!    It saves its offset for the next start, because sentinels compare replicas by it
@@ -109,6 +111,8 @@
 //!   (`primary/lost_slots.rs`).
 //! - A Redis replaces only data that came from a Redis, unless the operator says `force`
 //!   (`redis/from_redis/own_data.rs`).
+//! - Under `HAYPILE_KNOBS`, nodes log a sample of their records, and what is acknowledged and truncated, for
+//!   the stress test to compare (`primary/audit.rs`).
 //!
 //! **Slots**
 //! - A hand-over never leaves a slot with two primaries. While its outcome is unknown, the slot may have none
@@ -144,6 +148,8 @@
 
 mod backup;
 mod cluster;
+#[doc(hidden)]
+pub mod cluster_backup;
 pub mod codis;
 mod commands;
 pub mod common;

@@ -50,6 +50,7 @@ impl Replicator {
         let (bell, loaded) = (self.bell.clone(), Arc::new(Barrier::new(2)));
         let has_loaded = loaded.clone();
         let run = move || {
+            haypile_io::runtime::priority::wake_promptly();
             if let Err(error) = self.run(&has_loaded) {
                 // Without this thread no replica receives anything, and the cores would not notice.
                 tracing::error!(%error, "the replication thread has ended");

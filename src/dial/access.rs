@@ -1,6 +1,6 @@
 //! The server that a command line names, and how to log in to it. The options have the names of redis-cli's.
 
-use crate::client::{Client, Failure, ask_for_status};
+use crate::client::{Client, Failure, Reply, ask_for_status};
 use crate::stream::{Stream, connect};
 use crate::trust::{ClientRules, Trust, has_authorities};
 use std::fmt;
@@ -137,6 +137,11 @@ impl Encryption {
 }
 
 impl Access {
+    /// A login that no command line has given. An empty user is the default one.
+    pub fn of(user: String, password: String) -> Access {
+        Access { user: Some(user), password: Some(password), encryption: Encryption::default() }
+    }
+
     /// For servers other than the one that the command line names. If their URL asks for TLS, it uses the same
     /// certificates.
     pub fn elsewhere(&self, address: &str, password: Option<String>) -> Result<Server, String> {
@@ -262,6 +267,12 @@ impl Server {
         let client = Client::new(self.connect_within(patience.min(CONNECT_WAIT))?);
         client.set_patience(Some(patience))?;
         Ok(client)
+    }
+
+    /// Sends one command, on a connection of its own.
+    #[doc(hidden)]
+    pub fn ask_once(&self, patience: Duration, words: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
+        self.client(patience)?.ask(words)
     }
 }
 

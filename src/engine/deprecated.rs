@@ -25,7 +25,7 @@ use crate::shard::garbage::Garbage;
 use crate::shard::hot::{Hot, RowNameRef};
 use crate::shard::slot_table::SlotTable;
 use crate::shard::snapshot::SlotSnapshot;
-use crate::shard::state::{AcceptedWrites, Shard};
+use crate::shard::state::{AcceptedWrites, Shard, WriteKind};
 use crate::shard::waiters::{Awaited, Waiters};
 use crate::shard::write_batch::WriteBatch;
 use bytes::Bytes;
@@ -395,6 +395,26 @@ impl SlotSnapshot {
 }
 
 impl Shard {
+    #[deprecated(note = "`Owner` decides when a write runs")]
+    pub fn accepts_writes(&self) -> bool {
+        self.may_write(WriteKind::Piece { deletes: false })
+    }
+
+    #[deprecated(note = "`Owner` decides when a write runs")]
+    pub fn accepts(&self, deletes: bool) -> bool {
+        self.may_write(WriteKind::Piece { deletes })
+    }
+
+    #[deprecated(note = "`Owner` decides when a write runs")]
+    pub fn admits_writes(&self) -> bool {
+        self.may_write(WriteKind::Commit { deletes_here: true, deletes: false })
+    }
+
+    #[deprecated(note = "`Owner` decides when a write runs")]
+    pub fn admits(&self, deletes: bool) -> bool {
+        self.may_write(WriteKind::Commit { deletes_here: true, deletes })
+    }
+
     #[deprecated(note = "use `has_space_beside_deletions`")]
     pub fn has_room_beside_deletions(&self, bytes: u64) -> bool {
         self.has_space_beside_deletions(bytes)

@@ -48,7 +48,8 @@
 //! The frontend parses the command, checks it, and passes it to the core that owns the key. From there:
 //!
 //! 1. `Tasks::run` in `scheduler/tasks.rs` keeps the order of the connection's commands.
-//! 2. `attempt` in the same file checks for latches and, for a write, whether the shard accepts it.
+//! 2. `attempt` in `scheduler/tasks/attempt.rs` checks for latches and, for a write, whether the shard accepts it
+//!    (`shard/state/admission.rs`). A command that cannot run becomes a task, and `WaitsFor` says what will wake it.
 //! 3. `Shard::run` in `shard/state.rs` runs the command's handler with a `Tx`, through which it reads and writes. The
 //!    handler `get` is in the crate `commands`, in `command/string.rs`.
 //! 4. `TurnView` in `shard/view.rs` answers the handler's reads, first from the shard's own memory (`Hot`: the
@@ -80,7 +81,7 @@
 //! 2. The frontend knows only the acknowledgeable LSN. So a reply that needs no replica reaches it without an LSN: at
 //!    once if the turn's write makes its record replicable, otherwise in a message that is held until then.
 //! 3. Each shard notes its last record that needs replicas. A program that may read any table waits only while that
-//!    record is unconfirmed, and only then does the replication thread send records at once instead of in batches.
+//!    record is unconfirmed, and under load, only then does the replication thread send records at once.
 //!
 //! # Write batches and garbage
 //!
@@ -195,9 +196,9 @@
 //! 4. `Ingesting`: RocksDB ingests the files, the rows last. After that, old log segments may be retired.
 //!
 //! A memtable is flushed when it has used half of its share of the memory, or when recovery would have to replay too
-//! much of the log (`restart_seconds`). While flushes or compactions are behind, writes are throttled in proportion to
-//! the remaining headroom (`scheduler/maintenance/throttle.rs`). Otherwise the threads that flush and compact yield
-//! their CPU every 150 µs (`util/yielding.rs`).
+//! much of the log (`restart_seconds`). While flushes or compactions are behind, `scheduler/maintenance/write_rate.rs`
+//! says how fast the memtable may grow, and `scheduler/maintenance/pacer.rs` shares that rate among clients. Otherwise
+//! the threads that flush and compact yield their CPU every 150 µs (`util/yielding.rs`).
 //!
 //! The flushed memtable stays in memory as a cache while there is memory for it. Each write to a large hash, set or
 //! sorted set first reads its field or member. So a flush packs the fields and members that it has written into *name
@@ -231,7 +232,8 @@
 //! # Invariants
 //!
 //! A change may break one of these rules without any test failing at once. The code that keeps each rule is in
-//! parentheses.
+//! parentheses. Under `HAYPILE_KNOBS`, `scheduler/invariants.rs` checks the components after every turn, and
+//! `shard/invariants.rs` compares records with memory, and caches with the files.
 //!
 //! ## The log and the files
 //!
@@ -240,7 +242,7 @@
 //! - RocksDB's files never contain what is not stable (asserted in `Flusher::note_persisted`). Each turn asserts the
 //!   order of a log's flushed, stable, synced and written LSNs (`shard/watermarks.rs`).
 //! - Effects are never undone. Anything that could refuse a write must do so before the handler's effects join the turn
-//!   (`attempt` in `scheduler/tasks.rs`).
+//!   (`shard/state/admission.rs`).
 //! - With `appendfsync always` or `consensus-level`, and while the disk has no space for a write of the log, a read of
 //!   a row waits until the row's last write is acknowledgeable (`Data::reads_wait`). In the turn that finds the disk
 //!   full, all replies wait (`hold_answers` in `scheduler/turn.rs`).
@@ -280,10 +282,13 @@
 //!
 //! - On the core that owns a shard, no command of a connection overtakes an earlier write of that connection
 //!   (`scheduler/tasks/command_order.rs`).
+//! - No command on one shard writes the keys of an overdue stalled write, whose client may have given up and gone on
+//!   with a new connection (`LocalShard::overdue_keys`). The commands that are queued behind that write have no such
+//!   claim.
 //! - While a write batch is open, only its next command uses the shard. The frontend ends the batch before anything
-//!   else (in `conn/dispatch.rs`, `conn/plain.rs` and the loop in `conn/serve.rs`), and so must any other caller of
-//!   `Owner::run`. `Shard::commit` and `Shard::join_work` assert it. While any client tracks keys, a batch has the
-//!   commands of only one client.
+//!   else (in `conn/run/dispatch.rs`, `conn/run/plain.rs` and the loop in `conn/serve.rs`), and so must any other
+//!   caller of `Owner::run`. `Shard::commit` and `Shard::join_work` assert it. While any client tracks keys, a batch
+//!   has the commands of only one client.
 //!
 //! # Decided and not built
 //!

@@ -2,9 +2,11 @@
 
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::{LogWait, ReplyTicket};
+use crate::conn::client::pubsub::PublishingProgram;
 use crate::conn::core::Core;
-use crate::conn::forward::multi_node;
-use crate::conn::state::pubsub::PublishingProgram;
+use crate::conn::nodes::forward::multi_node;
+use crate::conn::run::coordination::Coordination;
+use crate::conn::run::reruns::Scripts;
 use crate::request::Later;
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction};
 use crate::request::transaction::Queue;
@@ -12,9 +14,8 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::encode::Protocol;
 use haypile_commands::command::{KeyArgs, Spec};
-use haypile_engine::scheduler::messages;
 use haypile_engine::scheduler::messages::{
-    Answer, Call, CoreRequest, LargeCommandPlan, MultiShardId, NodeCommand, OwnedCall,
+    self, Answer, Call, CoreRequest, LargeCommandPlan, MultiShardId, NodeCommand, OwnedCall,
 };
 
 impl Core {
@@ -37,16 +38,7 @@ impl Core {
     pub fn publish_at_nodes(&mut self, program: PublishingProgram) {
         multi_node::publish_at_nodes(self, program);
     }
-}
 
-impl Queue {
-    #[deprecated(note = "only EXEC needs the size of its block")]
-    pub fn room(&self) -> (usize, usize) {
-        self.block_capacity()
-    }
-}
-
-impl Core {
     #[deprecated(note = "use `multi_shard_command`")]
     pub fn gather_command(&mut self, index: ConnIndex, call: OwnedCall, keys: &KeyArgs) {
         self.multi_shard_command(index, call, keys)
@@ -75,9 +67,7 @@ impl Core {
     pub fn stop_awaiting_followers(&mut self, client: u64, error: Option<ClientError>) {
         self.stop_awaiting_replicas(client, error)
     }
-}
 
-impl Core {
     #[deprecated(note = "use `check_lease`")]
     pub fn look_at_lease(&mut self) {
         self.check_lease()
@@ -99,9 +89,30 @@ impl Core {
     }
 }
 
+impl Queue {
+    #[deprecated(note = "only EXEC needs the size of its block")]
+    pub fn room(&self) -> (usize, usize) {
+        self.block_capacity()
+    }
+}
+
 impl MultiShardTransaction {
     #[deprecated(note = "use `large_command`")]
     pub fn giant(id: MultiShardId, planned: LargeCommandPlan, protocol: Protocol) -> MultiShardTransaction {
         Self::large_command(id, planned, protocol)
+    }
+}
+
+impl Coordination {
+    #[deprecated(note = "tasks wait for time: see `Core::waits_for_time`")]
+    pub fn has_delayed(&self) -> bool {
+        false
+    }
+}
+
+impl Scripts {
+    #[deprecated(note = "tasks wait for time: see `Core::waits_for_time`")]
+    pub fn has_delayed(&self) -> bool {
+        false
     }
 }

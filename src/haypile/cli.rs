@@ -3,6 +3,7 @@
 mod cluster;
 mod pages;
 
+use crate::failure::{after_output, failed_with};
 use crate::server;
 use crate::tools::{backup, capture, check, forget_disk, migrate, salvage, scrub, top, tune};
 use clap::{Command, CommandFactory};
@@ -145,10 +146,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Some(flag) if flag.starts_with('-') => server::main(args),
         Some(word) => match SUBCOMMANDS.iter().find(|subcommand| subcommand.name == word) {
             Some(subcommand) => (subcommand.run)(&mut args),
-            None => {
-                eprintln!("haypile: there is no subcommand {word:?}; `haypile help` lists them");
-                ExitCode::from(2)
-            }
+            None => failed_with(2, format!("there is no subcommand {word:?}; `haypile help` lists them")),
         },
     }
 }
@@ -165,12 +163,5 @@ fn help() -> ExitCode {
 }
 
 fn print(text: &[u8]) -> ExitCode {
-    match io::stdout().write_all(text) {
-        // A closed pipe, as with `head`, is no error.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("haypile: {error}");
-            ExitCode::FAILURE
-        }
-        _ => ExitCode::SUCCESS,
-    }
+    after_output(io::stdout().write_all(text), ExitCode::SUCCESS)
 }

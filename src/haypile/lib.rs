@@ -1,4 +1,17 @@
-//! haypile: a Redis-compatible store for data bigger than memory. `docs/architecture.md` describes the design.
+//! haypile: a Redis-compatible store for data bigger than memory.
+//!
+//! # For users
+//!
+//! haypile is a server, which applications reach with any Redis client. The library is meant for one thing: [`cli::main`]
+//! runs the server or any other subcommand from a program of your own. It takes the arguments of `haypile`, the program's
+//! name first.
+//!
+//! Everything else is hidden from this documentation, and so are the earlier names in `compat.rs`. Those paths keep
+//! compiling, but they are the server's inner parts, like the `haypile-*` crates: their types may gain fields and variants.
+//!
+//! # For contributors
+//!
+//! `docs/architecture.md` describes the design.
 //!
 //! The crates in `src/` are, from the bottom up: `dial` (a client), `base` (protocol, parameters, counters), `io` (threads,
 //! sockets), `storage` (log, RocksDB), `commands` (commands on keys), `engine` (shards), `cluster` (elections, placement),
@@ -17,6 +30,7 @@
 //!
 //! | module | contents | must not know |
 //! |---|---|---|
+//! | `failure` | how a subcommand reports that it has failed | any subcommand |
 //! | `adminport` | the console with its API, `/metrics`, `/healthz` and `/readyz` | how a command runs |
 //! | `server` | the process: data directory, listeners, start and stop | commands |
 //! | `tools::check` | `haypile check`: examines a data directory offline | executors, commands |
@@ -26,6 +40,7 @@
 //! | `tools::forget_disk` | `haypile forget-disk`: gives up a disk that is lost | how a server runs |
 //! | `tools::tune` | `haypile tune`: checks the settings of the host | how a server runs |
 //! | `tools::top` | `haypile top`: shows a running server | the server's internals |
+//! | `cluster_backup` | `haypile cluster backup` and `restore`, a cluster's archive and schedule | the files of a node |
 //! | `tools::migrate` | `haypile import`, `export` and `cluster import` | how a node runs commands |
 //! | `cli` | chooses the subcommand | how that does its work |
 //!
@@ -69,10 +84,16 @@
 
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
+#[doc(hidden)]
 pub mod adminport;
 pub mod cli;
+mod cluster_backup;
 mod compat;
+mod failure;
+#[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
 pub mod tools;
 
+#[doc(hidden)]
 pub use compat::*;

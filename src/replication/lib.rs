@@ -86,8 +86,8 @@
 //!
 //! # Invariants
 //!
-//! A change can break one of these rules without any test failing at once. The place that keeps the rule is
-//! in parentheses.
+//! The place that keeps each rule is in parentheses. Under `HAYPILE_KNOBS` and in `protocol/tests/`, both state
+//! machines also run their `check` after every event.
 //!
 //! - Only one node writes the records of a term in a slot. So two histories can be compared by where their
 //!   terms end (`protocol/history.rs`).

@@ -15,6 +15,7 @@
 //! | `disks` | which disk has each shard, which disks have failed, and the copy of a shard to another disk |
 //! | `checkpoint` | backups, made of hard links to the files of `store` and `binlog` |
 //! | `own_files` | the names of a shard's files, and removal that leaves all other files alone |
+//! | `sectors` | reads a file past the page cache, to verify it |
 //!
 //! `store` and `binlog` do not use each other. `store/FORMAT.md` and `binlog/FORMAT.md` describe the bytes on
 //! disk.
@@ -164,4 +165,5 @@ pub mod checkpoint;
 mod deprecated;
 pub mod disks;
 pub mod own_files;
+mod sectors;
 pub mod store;

@@ -4,7 +4,7 @@
 //! Paths are relative to the directory that is emptied, and those of directories end with `/`.
 
 use haypile_base::slot::ShardId;
-use haypile_base::util::atomic_file;
+use haypile_base::util::{atomic_file, denied};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -114,4 +114,9 @@ fn unless_missing(done: io::Result<()>) -> io::Result<()> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
         done => done,
     }
+}
+
+/// Puts a path in front of an error's text, and the likely cure behind it.
+pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {}", path.display(), denied::explained(error))
 }

@@ -1,6 +1,7 @@
 //! The console in a real browser: what the page says of a node and of a cluster while its nodes die and come back.
 
 mod figures;
+mod top;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -94,7 +95,7 @@ impl Page {
 
     /// The same for all pages of a cluster.
     fn all_fit(&mut self, name: &str) {
-        for page in ["Nodes", "Tables", "Slots", "Moves", "Clients", "Events", "Now"] {
+        for page in ["Nodes", "Tables", "Slots", "Moves", "Clients", "Top", "Events", "Now"] {
             self.open_page(page);
             self.fits(&format!("{name}-{page}"));
         }
@@ -225,8 +226,8 @@ fn the_page_of_a_node_without_a_cluster_shows_what_it_does() {
     let keys: u32 = space[1].replace(',', "").parse().expect("a number");
     assert!(space[0] == "0" && (1_800..=2_000).contains(&keys), "{space:?}");
     assert_eq!(
-        page.ask("tab 7"),
-        serde_json::json!(["Now", "Clients", "5 minutes", "1 hour", "Clients", "JSON", "Metrics"])
+        page.ask("tab 8"),
+        serde_json::json!(["Now", "Clients", "Top", "5 minutes", "1 hour", "Clients", "JSON", "Metrics"])
     );
     eventually("the graph has points", || page.ask("graph keys")["points"].as_u64() > Some(0));
     assert_eq!(page.ask("graph clients")["figure"], "1");

@@ -79,6 +79,8 @@ fn primary_of(cluster: &Cluster, key: usize) -> usize {
 
 fn await_status(cluster: &Cluster, text: &str) {
     eventually(text, || matches!(cluster.tool("status"), (said, false) if said.contains(text)));
+    let said = cluster.tool("status").0;
+    assert!(!(said.contains(" are damaged") && said.contains("slots are served")), "{said}");
 }
 
 #[test]

@@ -195,3 +195,22 @@ fn counting_the_keys_of_an_unused_database_is_paused_and_monitored_like_any_comm
     assert!(began.elapsed() > Duration::from_millis(900));
     eventually("MONITOR shows it", || monitor.read().expect("there is a line").said().contains("DBSIZE"));
 }
+
+#[test]
+fn a_stopped_node_that_blocks_the_number_of_a_removed_table_is_named_with_the_cure() {
+    let mut cluster = Cluster::start(1, &few_slots(&["--cluster-copies", "1"]));
+    cluster.nodes.push(Server::start(cluster.nodes[0].options.clone()));
+    cluster.await_served();
+    cluster.must("table add bank --copies 1");
+    let address = cluster.nodes[1].address();
+    cluster.must(&format!("drain {address} --yes --wait"));
+    cluster.nodes[1].kill9();
+    cluster.must("table remove bank --yes");
+    let cure =
+        format!("blocks the number 1: if it is down, start it or run `haypile cluster replace {address}`");
+    let said = in_database(&cluster.nodes[0], 1).ask("SET a 1").said();
+    assert!(said.contains(&cure), "{said}");
+    eventually("status says so", || cluster.tool("status").0.contains(&cure));
+    cluster.must(&format!("replace {address} --yes"));
+    eventually("the number is free", || in_database(&cluster.nodes[0], 1).ask("SET a 1") == Value::ok());
+}

@@ -487,3 +487,55 @@ fn a_pod_stops_cleanly_before_its_grace_period_ends() {
     pods.stop(&[2], "TERM");
     assert!(pods.has_logged(2, "stops anyway") && pods.has_logged(2, " stopped"));
 }
+
+#[test]
+fn a_lower_number_of_replicas_drains_the_last_pods_first() {
+    scale_down(&[]);
+}
+
+#[test]
+fn a_lower_number_of_replicas_removes_a_dead_pod() {
+    scale_down(&[4]);
+}
+
+fn scale_down(dead: &[usize]) {
+    let Some(mut pods) = Pods::with("config.default_slot_num=20,") else { return };
+    (0..5).rev().for_each(|pod| pods.start(pod, 1 + pod as u8));
+    pods.publish_names();
+    pods.await_ready();
+    pods.write(0);
+    eventually("all vote", || pods.status().contains("for the registry, 2 nodes may fail"));
+    if !dead.is_empty() {
+        pods.stop(dead, "KILL");
+        // Of a node that has no slots yet, only the loss of its vote shows.
+        let is_missed = |line: &str| {
+            line.contains("silent")
+                || line.split_once("its voters are ").is_some_and(|(_, all)| all.split(' ').count() < 5)
+        };
+        eventually("it is missed", || pods.status().lines().any(is_missed));
+    }
+
+    let (values, file) =
+        (format!("replicas=3,port={}", pods.ports.first), pods.dir.path().join("upgrade.yaml"));
+    let upgrade = helm(&["template", "shop", "--is-upgrade", "--namespace", NAMESPACE, "--set", &values]);
+    let objects = objects_in(upgrade.expect("helm is installed"), &file);
+    validate(&file, objects.len(), "1.27");
+    let job = &object(&objects, "Job", "shop-haypile-drain")["spec"]["template"]["spec"]["containers"][0];
+    assert_eq!(list(&job["env"]), &list(&pods.container()["env"])[1..]);
+    std::os::unix::fs::symlink(haypile_binary(), pods.dir.path().join("haypile")).expect("it is writable");
+    let mut command = pods.command(0, Path::new("env"));
+    command
+        .arg(format!("PATH={}:/usr/bin:/bin", pods.dir.path().display()))
+        .args(list(&job["command"]).iter().map(text));
+    let mut run =
+        || check(command.output().expect("it runs"), "the job").matches("it can be stopped").count();
+    assert_eq!(run(), 2);
+    pods.stop(&[3, 4][..2 - dead.len()], "KILL");
+    eventually("nothing is missed", || pods.status().contains("for table 0, 1 node may fail"));
+    pods.await_data();
+    // The cluster forgets a node that it has replaced.
+    eventually("only the drained are listed", || {
+        pods.status().matches("can be stopped").count() == 2 - dead.len()
+    });
+    assert_eq!(run(), 2 - dead.len(), "it can be repeated");
+}

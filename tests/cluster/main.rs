@@ -1,11 +1,14 @@
 //! Nodes that form a cluster, with a registry in files, in etcd or of their own.
 
 mod applications;
+mod audit;
+mod backups;
 mod balance;
 mod cluster;
 mod cluster_clients;
 mod cluster_faults;
 mod cluster_registry;
+mod configuration;
 mod console;
 mod cores;
 mod damage;
@@ -19,6 +22,7 @@ mod first_commands;
 mod key_search;
 mod kubernetes;
 mod layout;
+mod limits;
 mod linearizable;
 mod make_cluster;
 mod members;
@@ -28,8 +32,10 @@ mod promises;
 mod shared_state;
 mod single_redis;
 mod table_bounds;
+mod table_copies;
 mod table_slots;
 mod tables;
 mod tracking;
 mod transactions;
 mod upgrade;
+mod voters;

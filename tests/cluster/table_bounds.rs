@@ -65,6 +65,38 @@ fn a_fast_writer_waits_for_eviction_and_is_not_refused_for_what_compresses() {
 }
 
 #[test]
+fn a_table_keeps_its_keys_beside_one_that_compresses_well() {
+    let (cluster, mut tenant) = with_tenant();
+    for node in &cluster.nodes {
+        assert_eq!(node.client().ask("CONFIG SET maxmemory-policy allkeys-lru"), Value::ok());
+    }
+    let zeros = |key| args!["SETRANGE", format!("zeros{key}"), "59999", "0"];
+    assert!(each(&mut cluster.nodes[0].client(), 0..3000, zeros).iter().all(|reply| reply.int().is_some()));
+    fill(&mut tenant, "k", 0..1500, VALUE_BYTES, &[]);
+    let mut bytes = 0;
+    eventually("keys are evicted", || {
+        bytes = (existing(&mut tenant, "k", 0..1500) * VALUE_BYTES) as u64;
+        bytes < 26 * MIB
+    });
+    fill(&mut tenant, "k", 1500..2000, VALUE_BYTES, &[]);
+    bytes = bytes.min((existing(&mut tenant, "k", 0..2000) * VALUE_BYTES) as u64);
+    assert!(bytes >= 20 * MIB, "{bytes} bytes");
+}
+
+#[test]
+fn a_cache_that_is_emptied_while_it_evicts_refuses_nothing() {
+    let (cluster, mut tenant) = with_tenant();
+    for node in &cluster.nodes {
+        assert_eq!(node.client().ask("CONFIG SET maxmemory-policy allkeys-lru"), Value::ok());
+    }
+    for _ in 0..3 {
+        fill(&mut tenant, "k", 0..1800, VALUE_BYTES, &[]);
+        assert_eq!(tenant.ask("FLUSHDB"), Value::ok());
+    }
+    fill(&mut tenant, "k", 0..500, VALUE_BYTES, &[]);
+}
+
+#[test]
 fn a_table_at_its_bound_is_refused_or_evicted_and_the_others_go_on() {
     let cluster = Cluster::three(&[]);
     assert!(cluster.tool("table add tenant --max-disk-bytes 1MiB").0.contains("at least 16 MiB"));

@@ -1,5 +1,7 @@
 //! Reads of what only the disk has: each core's disk ring waits for them together, and the pool takes what that cannot.
 
+mod memcheck;
+
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use rustix::fs::{Advice, fadvise};

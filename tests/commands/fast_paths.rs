@@ -75,7 +75,8 @@ fn log_records(client: &mut Client) -> u64 {
 
 #[test]
 fn write_batches_change_no_result() {
-    let (mut pair, mut random) = (Pair::start("write-batch", Options::shards(2)), Rng::with_seed(41));
+    let (mut pair, mut random) =
+        (Pair::start("write-batch", Options::shards(2).without("time-slices")), Rng::with_seed(41));
     for _ in 0..1_000 {
         let key = random.u32(..3).to_string();
         pair.compare(&pipeline(&mut random, &key));

@@ -72,6 +72,10 @@ fn counted(server: &Server, out: &Path) -> u64 {
 /// The instructions that one command of each kind costs a server with these options.
 pub fn costs(mut options: Options, kinds: &[Commands]) -> Vec<u64> {
     let out = tempfile::tempdir().expect("a directory");
+    // Under valgrind every pipeline takes long, and its later slices would not be counted.
+    options = options.without("time-slices");
+    // The known costs are those without invariants.
+    options.under.extend(["env", "-u", "HAYPILE_KNOBS"].map(str::to_owned));
     let under = [
         "valgrind",
         "--tool=callgrind",

@@ -113,12 +113,17 @@ fn a_library_that_takes_long_to_load_runs_on_every_core() {
     }
 }
 
+/// Waits until an EVAL runs. FUNCTION KILL tells that, and leaves the script alone.
+fn await_script(client: &mut Client) {
+    eventually("the script runs", || client.ask("FUNCTION KILL").error_text().starts_with("BUSY"));
+}
+
 #[test]
 fn a_script_that_came_with_its_text_runs_although_scripts_are_flushed_meanwhile() {
     let server = Server::start(Options::shards(1));
     let (mut endless, mut waiting, mut other) = (server.client(), server.client(), server.client());
     endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut other);
     waiting.begin(&args!["EVAL", "return redis.call('incr',KEYS[1])", "1", "k"]);
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(other.ask("SCRIPT FLUSH"), Value::ok());
@@ -133,7 +138,7 @@ fn a_pause_is_answered_when_the_writes_that_had_begun_have_ended() {
     let offset = |client: &mut Client| client.info("master_repl_offset");
     let long = "redis.call('set',KEYS[1],'v') while true do end";
     writer.begin(&args!["EVAL", long, "1", "k"]);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut control);
     let mut behind = server.client();
     behind.begin(&args!["SET", "k", "behind"]);
     std::thread::sleep(Duration::from_millis(100));
@@ -156,7 +161,7 @@ fn a_pause_waits_for_the_writes_of_clients_that_have_disconnected() {
     let server = Server::start(Options { cores: 2, ..Options::shards(2) });
     let [mut endless, mut behind, mut control] = [(); 3].map(|()| server.client());
     endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut control);
     behind.begin(&args!["SET", "k", "behind"]);
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(control.ask("CLIENT KILL TYPE normal"), Value::Int(2));
@@ -179,7 +184,7 @@ fn a_pause_stops_a_pattern_delete_halfway() {
     let mut script = args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "100"];
     script.extend((0..100).map(|n| format!("k{n}").into_bytes()));
     endless.begin(&script);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut control);
     deleting.begin(&args!["PKPATTERNMATCHDEL", "k*", "string"]);
     std::thread::sleep(Duration::from_millis(300));
     control.begin(&args!["CLIENT", "PAUSE", "600000", "WRITE"]);
@@ -199,7 +204,7 @@ fn pauses_in_transactions_do_not_wait_for_each_other() {
     let server = Server::start(Options::shards(1));
     let [mut endless, mut first, mut second] = [(); 3].map(|()| server.client());
     endless.begin(&args!["EVAL", "redis.call('del',KEYS[1]) while true do end", "1", "k"]);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut first);
     for client in [&mut first, &mut second] {
         client.must_all(&[args!["MULTI"], args!["CLIENT", "PAUSE", "600000", "WRITE"]]);
         client.send(&args!["EXEC"]).expect("it is connected");
@@ -216,7 +221,7 @@ fn a_pause_that_waits_for_a_write_is_answered_when_it_ends() {
     let server = Server::start(Options::shards(1));
     let (mut writer, mut control) = (server.client(), server.client());
     writer.begin(&args!["EVAL", "redis.call('set',KEYS[1],'v') while true do end", "1", "k"]);
-    std::thread::sleep(Duration::from_millis(300));
+    await_script(&mut control);
     assert_eq!(control.ask("CLIENT PAUSE 200 WRITE"), Value::ok());
     control.begin(&args!["CLIENT", "PAUSE", "600000", "WRITE"]);
     std::thread::sleep(Duration::from_millis(300));

@@ -312,9 +312,9 @@ fn delays_are_noted_from_the_threshold_on() {
 fn debug_sleep_holds_up_nobody_else() {
     let server = Server::start(Options::shards(1));
     let (mut sleeper, mut other) = (server.client(), server.client());
+    let began = std::time::Instant::now();
     sleeper.send(&args!["DEBUG", "SLEEP", "3"]).expect("sent");
     sleeper.send(&args!["PING"]).expect("sent");
-    let began = std::time::Instant::now();
     for _ in 0..100 {
         assert_eq!(other.ask("PING"), Value::Simple("PONG".into()));
     }
@@ -625,4 +625,25 @@ fn who_waits_for_replicas_is_blocked_and_can_be_unblocked() {
         assert_eq!(client.read().expect("an answer"), reply);
     }
     assert_eq!(other.ask(&format!("CLIENT UNBLOCK {id}")), Value::Int(0));
+}
+
+#[test]
+fn the_slow_log_says_what_a_command_has_waited_for() {
+    let server = Server::start(Options::shards(2));
+    let (mut busy, mut quiet) = (server.client(), server.client());
+    assert_eq!(quiet.ask("CONFIG SET slowlog-log-slower-than 0"), Value::ok());
+    // These are on both cores.
+    for key in ["a", "b", "c", "d"] {
+        haypile_tests::nodes::eventually("a write meets the script", || {
+            quiet.ask("SLOWLOG RESET");
+            busy.begin(&args!["EVAL", "for i = 1, 2e7 do end redis.call('del', KEYS[1])", "1", key]);
+            for _ in 0..10 {
+                quiet.must_all(&[args!["INCR", key], args!["GET", key]]);
+            }
+            assert!(busy.read().expect("it answers").is_nil());
+            let stages = quiet.ask("SLOWLOG STAGES -1");
+            let has = |cause: &&str| stages.items().iter().any(|entry| entry.items()[3].said() == *cause);
+            ["pool", "keys", "order"].iter().all(has)
+        });
+    }
 }

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Threads of a server that are stopped, while its others run. They go on when this is dropped.
-struct Stopped(Vec<libc::pid_t>);
+pub struct Stopped(Vec<libc::pid_t>);
 
 fn trace(request: libc::c_uint, thread: libc::pid_t) -> io::Result<()> {
     // SAFETY: none of the requests used here reads or writes memory of this process.
@@ -21,12 +21,12 @@ fn trace(request: libc::c_uint, thread: libc::pid_t) -> io::Result<()> {
 }
 
 /// The threads that compact.
-fn compacting(server: &Server) -> Vec<libc::pid_t> {
+pub fn compacting(server: &Server) -> Vec<libc::pid_t> {
     threads(server, "rocksdb:low")
 }
 
 /// The threads whose names begin so.
-fn threads(server: &Server, prefix: &str) -> Vec<libc::pid_t> {
+pub fn threads(server: &Server, prefix: &str) -> Vec<libc::pid_t> {
     let tasks = fs::read_dir(format!("/proc/{}/task", server.pid())).expect("the process is there");
     let is_meant = |task: &fs::DirEntry| {
         fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.starts_with(prefix))
@@ -40,11 +40,11 @@ fn threads(server: &Server, prefix: &str) -> Vec<libc::pid_t> {
 
 impl Stopped {
     /// Stops the threads that compact. None, with a message, if this user may not.
-    fn compactions(server: &Server) -> Option<Stopped> {
+    pub fn compactions(server: &Server) -> Option<Stopped> {
         Stopped::these(compacting(server))
     }
 
-    fn these(threads: Vec<libc::pid_t>) -> Option<Stopped> {
+    pub fn these(threads: Vec<libc::pid_t>) -> Option<Stopped> {
         for thread in &threads {
             if let Err(error) = trace(libc::PTRACE_SEIZE, *thread) {
                 haypile_tests::left_out(format!("threads cannot be stopped here: {error}"));
@@ -100,7 +100,10 @@ fn compactions_come_only_a_little_after_other_programs() {
 
 #[test]
 fn a_shard_whose_compactions_are_behind_does_not_stop_the_others() {
-    let server = Server::start(Options::shards(2).memory_budget("64MiB").appendfsync("always"));
+    let mut options = Options::shards(2).memory_budget("64MiB").appendfsync("always");
+    // Writes slow down gradually, and with large flushes they would stop only after minutes.
+    options.under = ["env", "HAYPILE_KNOBS=flush-bytes=50000"].map(String::from).into();
+    let server = Server::start(options);
     let Some(stopped) = Stopped::compactions(&server) else { return };
     let (wrote, written) = channel();
     let mut busy = server.client();

@@ -320,6 +320,7 @@ fn a_node_that_has_not_always_synced_says_in_an_election_that_it_may_have_lost_w
     let until = std::time::Instant::now() + Duration::from_secs(15);
     while std::time::Instant::now() < until {
         assert!(!is_served(&nodes[1]), "the election has not waited for the third copy");
+        std::thread::sleep(Duration::from_millis(20));
     }
     nodes[2].restart();
     eventually("it serves again", || is_served(&nodes[1]));

@@ -216,6 +216,8 @@ fn flushed_data_gives_its_space_back_while_others_read_all_the_time() {
     const LONG: &str = "local sum = 0 for i = 1, 2e7 do sum = sum + i end return 'done'";
     let server = Server::start(Options::shards(1).memory_budget("64MiB"));
     let mut client = server.client();
+    // On a busy machine the script takes longer than the default, after which INFO rightly answers BUSY.
+    assert_eq!(client.ask("CONFIG SET busy-reply-threshold 60000"), Value::ok());
     let mut random = fastrand::Rng::with_seed(23);
     for at in 0..2_000 {
         let value: Vec<u8> = (0..10_000).map(|_| random.u8(..)).collect();

@@ -1,17 +1,16 @@
 //! Running services move into a cluster with `haypile cluster import`: what it refuses, and that nothing is lost or done
 //! twice, whatever is killed meanwhile.
 
+use crate::program::Program;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::eventually;
 use haypile_tests::redis_data::today::{self, Detail, Writes, assert_same, describe, run_known};
 use haypile_tests::redis_data::{run_all, same_values, values, words};
 use haypile_tests::{args, harness, redis_data};
 use serde_json::json;
-use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
@@ -33,7 +32,7 @@ fn redis_without_pause() -> Server {
 struct Cluster {
     nodes: Vec<Server>,
     url: String,
-    dir: TempDir,
+    _dir: TempDir,
 }
 
 impl Cluster {
@@ -44,7 +43,7 @@ impl Cluster {
         let options = || Options::shards(1).with(&["--cluster", &url, "--cluster-copies", &copies]);
         let nodes = (0..count).map(|_| Server::start(options())).collect();
         eventually("every slot has a primary", || haypile(&["status", &url]).1);
-        Cluster { nodes, url, dir }
+        Cluster { nodes, url, _dir: dir }
     }
 
     fn client(&self) -> Client {
@@ -53,8 +52,8 @@ impl Cluster {
         client
     }
 
-    fn import(&self, arguments: &[&str]) -> Import {
-        Import::start(&self.url, self.dir.path(), arguments)
+    fn import(&self, arguments: &[&str]) -> Program {
+        Program::start("import", &self.url, arguments)
     }
 
     /// What it says when it ends by itself, which must be an error.
@@ -71,65 +70,6 @@ fn haypile(arguments: &[&str]) -> (String, bool) {
     command.env("SOURCE_PASSWORD", "").arg("cluster").args(arguments).stdin(Stdio::null());
     let output = command.output().expect("it runs");
     (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(), output.status.success())
-}
-
-/// The program, until this is dropped.
-struct Import {
-    child: Child,
-    log: std::path::PathBuf,
-}
-
-impl Import {
-    fn start(url: &str, dir: &Path, arguments: &[&str]) -> Import {
-        let log = dir.join(format!("import-{}.log", fastrand::u32(..)));
-        let out = File::create(&log).expect("the directory can be written");
-        let mut command = Command::new(haypile_binary());
-        command.args(["cluster", "import", url]).args(arguments).stdin(Stdio::piped());
-        command.stderr(out.try_clone().expect("a file can be shared")).stdout(out);
-        Import { child: command.spawn().expect("it runs"), log }
-    }
-
-    fn text(&self) -> String {
-        fs::read_to_string(&self.log).expect("it prints text")
-    }
-
-    #[track_caller]
-    fn says(&mut self, what: &str) {
-        eventually(what, || {
-            let text = self.text();
-            let ended = self.child.try_wait().expect("it is our child");
-            assert!(text.contains(what) || ended.is_none(), "{ended:?}: {text}");
-            text.contains(what)
-        });
-    }
-
-    fn types(&mut self, line: &str) {
-        let input = self.child.stdin.as_mut().expect("piped");
-        writeln!(input, "{line}").expect("it reads");
-    }
-
-    fn kill9(mut self) {
-        self.child.kill().expect("it is our child");
-    }
-
-    /// Waits until it says that the service can move.
-    #[track_caller]
-    fn succeeds(mut self) -> String {
-        self.says("Send the clients there now");
-        assert!(self.child.wait().expect("it is our child").success(), "{}", self.text());
-        self.text()
-    }
-}
-
-impl Drop for Import {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ended = self.child.kill();
-        let _status = self.child.wait();
-        if std::thread::panicking() {
-            eprintln!("--- output of the import:\n{}", self.text());
-        }
-    }
 }
 
 /// The same command on keys that no other source has.
@@ -355,7 +295,7 @@ fn a_source_that_has_to_be_copied_again_leaves_nothing_behind() {
     assert_eq!(here.ask("LRANGE one:7 0 -1"), Value::Array(vec![Value::bulk("new")]));
 }
 
-impl Import {
+impl Program {
     fn signal(&self, name: &str) {
         harness::signal(self.child.id(), name);
     }

@@ -318,12 +318,10 @@ fn copied_only(nodes: &[Server; 2], pause_ms: u32) -> thread::JoinHandle<Value> 
     source.client().wait_until_durable();
     // A server that stands still takes connections, but does not answer them.
     target.signal("STOP");
-    let (at, port) = (source.address(), target.port().to_string());
-    let asking = thread::spawn(move || {
-        let mut client = Client::connect(at).expect("it listens");
-        // It may be killed.
-        client.call(&args!["SLOTSMGRTONE", "127.0.0.1", port, "9000", "k"]).unwrap_or(Value::Null)
-    });
+    let mut client = source.client();
+    client.begin(&args!["SLOTSMGRTONE", "127.0.0.1", target.port().to_string(), "9000", "k"]);
+    // The node may be killed.
+    let asking = thread::spawn(move || client.read().unwrap_or(Value::Null));
     thread::sleep(Duration::from_millis(200));
     assert_eq!(source.client().ask(&format!("CLIENT PAUSE {pause_ms} WRITE")), Value::ok());
     target.signal("CONT");

@@ -75,6 +75,14 @@ fn a_slot_moves_although_the_target_kills_its_clients_during_the_copy() {
 }
 
 #[test]
+fn top_refuses_an_interval_that_is_no_number() {
+    let server = Server::start(Options::shards(1));
+    let words = ["top", "--once", "--interval-s", "nan", "-p", &server.port().to_string()];
+    let output = Command::new(haypile_binary()).args(words).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("must be a number"), "{output:?}");
+}
+
+#[test]
 fn top_goes_on_after_the_server_has_closed_its_connection() {
     let server = Server::start(Options::shards(1));
     let mut client = server.client();

@@ -6,5 +6,8 @@ mod codis;
 mod codis_faults;
 mod from_redis;
 mod kept_connections;
+mod program;
+mod redis_cluster;
+mod redis_nodes;
 mod to_redis;
 mod twemproxy;

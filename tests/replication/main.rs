@@ -3,6 +3,7 @@
 mod beyond_keys;
 mod failover;
 mod forward;
+mod lag;
 mod lost_records;
 mod replica_transactions;
 mod replication;

@@ -431,6 +431,43 @@ fn a_replica_stays_the_same_and_copies_only_what_it_must() {
     assert_eq!(contents(&replica), contents(&primary));
 }
 
+/// From the log it would get the command as two records, and show one key without the other in between.
+#[test]
+fn a_replica_copies_a_slot_whose_move_has_split_a_command_that_it_lacks() {
+    let (mut primary, mut replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    let in_slot = |slot| (0..).map(|n| format!("k{n}")).filter(move |key| slot_of(key) == slot);
+    let (moves, stays) = (in_slot(0).next().unwrap(), in_slot(500).next().unwrap());
+    let mut client = primary.client();
+    // They make the comparison last.
+    for key in in_slot(1).take(300) {
+        client.must(&args!["SET", key, "x".repeat(60_000)]);
+    }
+    client.must(&args!["MSET", moves, "old", stays, "old"]);
+    let compares = || pk(primary.address(), "INFO migration").contains("migration_stage:compare");
+    let is_split = (1..=20).any(|round| {
+        replicate(&replica, &primary);
+        assert_same(&replica, &primary);
+        replica.terminate();
+        let is_split = thread::scope(|scope| {
+            let moving = scope.spawn(|| moved(&primary, "0-1", round % 2));
+            while !moving.is_finished() && !compares() {}
+            client.must(&args!["MSET", moves, "new", stays, "new"]);
+            compares()
+        });
+        if !is_split {
+            replica.restart();
+        }
+        is_split
+    });
+    assert!(is_split, "no MSET came during a move");
+    primary.terminate();
+    primary.restart();
+    replica.restart();
+    replicate(&replica, &primary);
+    assert_same(&replica, &primary);
+    assert!(primary.log_tail().contains("it must copy slots"), "{}", primary.log_tail());
+}
+
 #[test]
 fn slots_move_between_shards_in_sharding_mode_and_digests_agree() {
     let mut server = Server::start(Options::shards(2).with(&["--instance-mode", "sharding"]));

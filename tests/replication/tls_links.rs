@@ -341,13 +341,13 @@ fn a_cluster_and_its_etcd_speak_tls() {
     let options = [&LINKS[..], &["--tls-cluster", "yes", "--cluster", &url]].concat();
     let nodes: Vec<Server> = (0..3).map(|_| certificates.server(1, &options)).collect();
     let files = ["ca.crt", "client.crt", "client.key"].map(|name| certificates.path(name));
-    let status = || {
+    let tool = |words: &str| {
         let mut command = Command::new(harness::haypile_binary());
-        command.args([
-            "cluster", "status", &url, "--cacert", &files[0], "--cert", &files[1], "--key", &files[2],
-        ]);
+        command.arg("cluster").args(words.split(' '));
+        command.args([&url, "--cacert", &files[0], "--cert", &files[1], "--key", &files[2]]);
         command.output().expect("it runs")
     };
+    let status = || tool("status");
     eventually("every slot has a primary", || status().status.success());
     nodes::take_writes(&nodes);
     let said = certificates::said(&status());
@@ -358,6 +358,20 @@ fn a_cluster_and_its_etcd_speak_tls() {
     }
     let mut other = nodes[2].client();
     assert!((0..100).all(|n| other.ask(&format!("GET key{n}")) == Value::bulk(n.to_string())));
+
+    let must = |words: String| {
+        let output = tool(&words);
+        assert!(output.status.success(), "{}", certificates::said(&output));
+    };
+    let place = dir.path().display();
+    must(format!("backup {place}/backups --tls"));
+    must(format!("config set cluster_archive {place}/archive --tls"));
+    eventually("the archive has begun", || certificates::said(&status()).contains("/archive: 2"));
+    for (table, source) in [(1, "backups"), (2, "archive")] {
+        must(format!("restore {place}/{source} --table 0 --as {source} --copies 1 --tls"));
+        assert_eq!(other.ask(&format!("SELECT {table}")), Value::ok());
+        assert_eq!(other.ask("DBSIZE"), client.ask("DBSIZE"));
+    }
 }
 
 #[test]

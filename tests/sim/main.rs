@@ -8,10 +8,12 @@
 //! `/dev/sim`: see `orders.rs`.
 //!
 //! The exit code is the program's. The last line on stderr has a hash of all calls, their results and their times.
-//! `SIM_TRACE=FILE` writes them out, to find where two runs part.
+//! `SIM_TRACE=FILE` writes them out, to find where two runs part. `SIM_SECONDS` ends a run early, at that simulated time.
 
 #[cfg(target_arch = "x86_64")]
 mod kernel;
+#[cfg(target_arch = "x86_64")]
+mod message;
 
 use std::process::ExitCode;
 

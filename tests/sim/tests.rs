@@ -57,6 +57,13 @@ fn the_seed_decides_the_order_of_processes() {
 }
 
 #[test]
+fn only_some_threads_starve() {
+    let sleep = "SECONDS=0; on 1 'sleep 0.01'; echo $((SECONDS > 1))";
+    assert_outcomes(&format!("order starve 1 90000; {sleep}"), &["0", "1"]);
+    assert_outcomes(&format!("order starve 1 90000; order starve 1 0; {sleep}"), &["0"]);
+}
+
+#[test]
 fn a_power_cut_loses_only_what_is_not_synced() {
     let cut = |line: &str| format!("echo old > file; on 1 '{line}'; order power-cut 1; cat file");
     assert_outcomes(&cut("echo new 1<> file"), &["new", "old"]);
@@ -107,6 +114,16 @@ fn what_a_cut_has_held_back_arrives_after_its_sender_is_gone() {
         "{listen} & sleep 1; {send} & sleep 1; order cut 1 0; sleep 9; echo first; order heal 1; wait"
     );
     assert_outcomes(&script, &["first\nlate"]);
+    assert_outcomes(&script.replace("order cut", "order hold"), &["first\nlate", "late\nfirst"]);
+}
+
+#[test]
+fn a_wait_for_a_message_ends_when_it_is_logged() {
+    let logs =
+        "on 1 'for state in early awaited late; do sleep 10; echo now INFO main $state id=7; done' >> log";
+    let wait = |millis: u64| format!("{logs} & order await 1 {millis} awaited; date -u +%T; wait");
+    assert_outcomes(&wait(60_000), &["00:00:20"]);
+    assert_outcomes(&wait(15_000), &["00:00:15"]);
 }
 
 #[test]

@@ -133,12 +133,30 @@ impl Bank {
     }
 
     pub fn check(&self, connection: &mut Connection, history: &History) {
-        let accounts = connection.read_lists((0..ACCOUNTS).map(name));
+        let accounts = accounts(connection);
         let safety = connection.route.safety;
         eprintln!("transfers: {}", accounts.iter().map(|entries| entries.len() - 1).sum::<usize>() / 2);
         let may_be_lost = |of: &Operation| history.may_lose(of.sent, of.ended, safety);
         check(&self.operations.lock().unwrap(), &accounts, may_be_lost)
             .unwrap_or_else(|text| panic!("{text}"));
+    }
+}
+
+pub fn accounts(connection: &mut Connection) -> Vec<Vec<String>> {
+    connection.read_lists((0..ACCOUNTS).map(name))
+}
+
+/// Checks that each transfer is in both of its accounts, and builds on the one before.
+pub fn are_whole(accounts: &[Vec<String>]) -> Result<(), String> {
+    let transfer = |entry: &String| Kind::Transfer(field(entry, 2) as u64, None);
+    let (now, entries) = (Instant::now(), accounts.iter().flat_map(|entries| entries.iter().skip(1)));
+    let kinds = entries.clone().filter(|entry| field(entry, 1) < 0).map(transfer);
+    let operations: Vec<_> = kinds.map(|kind| Operation { sent: now, ended: now, kind }).collect();
+    match entries.count() == 2 * operations.len() {
+        true => check(&operations, accounts, |_| false),
+        false => {
+            Err(format!("a transfer is torn: {:?}", accounts.iter().map(|of| of.last()).collect::<Vec<_>>()))
+        }
     }
 }
 

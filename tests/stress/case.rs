@@ -10,6 +10,8 @@ pub struct Case {
     pub schedule: Option<u64>,
     /// The past faults that the yardstick's build is to have. They are not saved.
     pub put_back: Vec<String>,
+    /// It passes if it has not failed after so many simulated seconds. That is not saved either.
+    pub seconds_max: Option<u64>,
     pub setup: Setup,
     /// Settings of all nodes, and the further copies that `copies.rs` names.
     pub settings: Vec<String>,
@@ -77,6 +79,8 @@ pub enum Fault {
     Tool(String),
     /// For so many milliseconds.
     Wait(u64),
+    /// Until the node logs this message, or any rare one if it is empty, but for at most so many milliseconds.
+    Await(usize, u64, String),
     /// SIGSTOP and SIGCONT for the first replica.
     Pause,
     Resume,
@@ -85,6 +89,7 @@ pub enum Fault {
     Failover,
     /// The replica becomes the primary, and the former primary goes on by itself until `Rejoin`.
     Promote,
+    /// In the other setups: the faults of the machines end and all nodes start, but nothing waits for them to recover.
     Rejoin,
     /// The first slot, the last slot and the shard or node. Other events go on meanwhile.
     MoveSlots(u16, u16, u16),
@@ -142,6 +147,9 @@ impl Display for Event {
             Event::Fault(Fault::Order(order)) => write!(out, "order {order}"),
             Event::Fault(Fault::Tool(words)) => write!(out, "tool {words}"),
             Event::Fault(Fault::Wait(millis)) => write!(out, "wait {millis}"),
+            Event::Fault(Fault::Await(node, millis, message)) => {
+                write!(out, "{}", format!("await {node} {millis} {message}").trim_end())
+            }
             Event::Fault(Fault::FullSync(node)) => write!(out, "full-sync {node}"),
             Event::Fault(Fault::MoveSlots(first, last, shard)) => {
                 write!(out, "move-slots {first} {last} {shard}")
@@ -175,6 +183,9 @@ fn event(words: &[&str]) -> Option<Event> {
         ["order", words @ ..] => Fault::Order(words.join(" ")),
         ["tool", words @ ..] => Fault::Tool(words.join(" ")),
         ["wait", millis] => Fault::Wait(millis.parse().ok()?),
+        ["await", node, millis, message @ ..] => {
+            Fault::Await(node.parse().ok()?, millis.parse().ok()?, message.join(" "))
+        }
         ["full-sync", node] => Fault::FullSync(node.parse().ok()?),
         ["move-slots", first, last, shard] => {
             Fault::MoveSlots(first.parse().ok()?, last.parse().ok()?, shard.parse().ok()?)

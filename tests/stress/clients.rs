@@ -28,9 +28,9 @@ const OTHERS: usize = 8;
 const PUSH_BOTH: &str =
     "return {redis.call('rpush', ARGV[1], ARGV[3]), redis.call('rpush', ARGV[2], ARGV[3])}";
 
-/// What a client can do, with its usual frequency. Each case leaves some out, and favours others.
+/// What a client can do, with its usual frequency. `Habits` leave some out, and favour others.
 type Action = fn(&mut Worker) -> io::Result<()>;
-const ACTIONS: [(u32, Action); 8] = [
+const ACTIONS: [(u32, Action); 9] = [
     (10, |worker| worker.use_lists(1)),
     (4, |worker| worker.use_lists(rand::random_range(2..12))),
     (3, Worker::confirm),
@@ -39,7 +39,37 @@ const ACTIONS: [(u32, Action); 8] = [
     (2, Worker::use_sets),
     (1, Worker::scan),
     (3, Worker::write_others),
+    (2, Worker::overwrite),
 ];
+
+/// The keys of `Worker::overwrite` have this hash tag.
+pub const OVERWRITTEN: &str = "over";
+
+/// What all clients prefer for a while.
+struct Habits {
+    weights: WeightedIndex<u32>,
+    /// The logarithm of the size of the largest value.
+    largest: f64,
+    /// They use so many of the lists.
+    lists: usize,
+    /// They send at the same moments, so that a core runs their commands in one turn.
+    are_in_step: bool,
+}
+
+impl Habits {
+    fn random() -> Habits {
+        let rng = &mut rand::rng();
+        let mut weights = ACTIONS.map(|(usual, _)| usual * [0, 0, 1, 1, 8].choose(rng).unwrap());
+        weights[0] += 2;
+        Habits {
+            weights: WeightedIndex::new(weights).unwrap(),
+            // Large values take long where knobs cut them into small pieces.
+            largest: f64::min(rng.random_range(12.0..19.5), rng.random_range(12.0..22.0)),
+            lists: *[2, LISTS].choose(rng).unwrap(),
+            are_in_step: rng.random(),
+        }
+    }
+}
 
 struct Shared {
     route: Mutex<Route>,
@@ -48,9 +78,9 @@ struct Shared {
     gate: RwLock<()>,
     stops: AtomicBool,
     lists: Vec<String>,
-    /// The logarithm of the size of the largest value.
-    largest: f64,
-    weights: WeightedIndex<u32>,
+    habits: Mutex<Arc<Habits>>,
+    /// The acknowledged values of `Worker::overwrite`.
+    overwritten: Mutex<Vec<String>>,
     bank: Bank,
 }
 
@@ -62,23 +92,20 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(route: Route) -> Clients {
-        let (rng, salt) = (&mut rand::rng(), rand::random::<u16>());
+        let salt = rand::random::<u16>();
         let name = |list: usize| match route.combines_keys {
             true => format!("list{}", (usize::from(salt) + list) * 7919 % 100_003),
             false => format!("{{{salt}.{}}}list{list}", list / 2),
         };
         let lists = (0..LISTS).map(name).collect();
-        let mut weights = ACTIONS.map(|(usual, _)| usual * [0, 1, 1, 1, 8].choose(rng).unwrap());
-        weights[0] += 2;
-        let weights = WeightedIndex::new(weights).unwrap();
         let shared = Shared {
             route: route.into(),
             gets_busy: Condvar::new(),
-            largest: rng.random_range(12.0..19.5),
             gate: RwLock::default(),
             stops: false.into(),
             lists,
-            weights,
+            habits: Arc::new(Habits::random()).into(),
+            overwritten: Mutex::default(),
             bank: Bank::default(),
         };
         Clients { shared: shared.into(), threads: Vec::new(), began: Instant::now() }
@@ -98,10 +125,21 @@ impl Clients {
 
     pub fn start(&mut self, count: usize) {
         for number in 0..count {
-            let shared = self.shared.clone();
-            let worker = Worker { shared, number, connection: None, history: Vec::new(), unconfirmed: 0 };
+            let (shared, habits) = (self.shared.clone(), self.shared.habits.lock().unwrap().clone());
+            let worker =
+                Worker { shared, habits, number, connection: None, history: Vec::new(), unconfirmed: 0 };
             self.threads.push(thread::spawn(move || worker.work()));
         }
+    }
+
+    /// So one start of the nodes tries several mixes of commands.
+    pub fn change_habits(&self) {
+        *self.shared.habits.lock().unwrap() = Arc::new(Habits::random());
+    }
+
+    /// The unique values that were written to the keys with the tag `OVERWRITTEN` since the last call.
+    pub fn take_overwritten(&self) -> Vec<String> {
+        std::mem::take(&mut self.shared.overwritten.lock().unwrap())
     }
 
     /// The clients wait until this is dropped.
@@ -164,6 +202,7 @@ impl Drop for Clients {
 
 struct Worker {
     shared: Arc<Shared>,
+    habits: Arc<Habits>,
     number: usize,
     connection: Option<Connection>,
     history: Vec<Operation>,
@@ -201,19 +240,19 @@ impl Worker {
             // A slow answer means that something is going on.
             if began.elapsed() < Duration::from_millis(100) {
                 let route = shared.route.lock().unwrap();
-                let pause = route.pause();
+                let pause = route.pause(self.habits.are_in_step);
                 drop(shared.gets_busy.wait_timeout(route, pause));
             }
             let _gate = shared.gate.read().unwrap();
             let route = shared.route.lock().unwrap().clone();
-            began = Instant::now();
+            (began, self.habits) = (Instant::now(), shared.habits.lock().unwrap().clone());
             if self.connection.as_ref().is_none_or(|open| open.route.generation != route.generation) {
                 self.connection = Connection::open(&route, rand::random_range(0..route.nodes.len())).ok();
                 self.unconfirmed = self.history.len();
             }
             let action: Action = match route.has_bank && rand::random_bool(0.6) {
                 true => |worker| worker.shared.bank.work(worker.connection.as_mut().unwrap()),
-                false => ACTIONS[rand::rng().sample(&shared.weights)].1,
+                false => ACTIONS[rand::rng().sample(&self.habits.weights)].1,
             };
             match self.connection.is_some().then(|| action(&mut self)) {
                 None | Some(Ok(())) => {}
@@ -238,7 +277,7 @@ impl Worker {
 
     /// Random lists, one or a pair.
     fn some_lists(&mut self) -> Vec<usize> {
-        let list = rand::random_range(0..LISTS);
+        let list = rand::random_range(0..self.habits.lists);
         let takes_pair = !self.connection().route.is_codis && rand::random_bool(0.4);
         if takes_pair { vec![list & !1, list | 1] } else { vec![list] }
     }
@@ -253,7 +292,7 @@ impl Worker {
             ([one, two], Some(item)) if rand::random_bool(0.5) => {
                 let declared: &[&str] = if declares { &["2", one, two] } else { &["1", one] };
                 // A large command takes another path.
-                let is_large = self.shared.largest > 16.0 && rand::random_bool(0.3);
+                let is_large = self.habits.largest > 16.0 && rand::random_bool(0.3);
                 let unused = "x".repeat(if is_large { 70_000 } else { 0 });
                 vec![command(&[&["EVAL", PUSH_BOTH], declared].concat(), &[one, two, item, &unused])]
             }
@@ -351,7 +390,9 @@ impl Worker {
     }
 
     fn use_group(&mut self) -> io::Result<()> {
-        let value = rand::random::<u32>().to_string();
+        // Large values make a commit that is logged in pieces.
+        let value = format!("{:08x}", rand::random::<u32>())
+            .repeat(self.size().min(20_000).div_ceil(8 * GROUP.len()));
         let pairs: Vec<&str> = GROUP.iter().flat_map(|key| [*key, value.as_str()]).collect();
         match self.connection().route.is_atomic {
             false => Ok(()),
@@ -375,6 +416,12 @@ impl Worker {
     }
 
     fn scan(&mut self) -> io::Result<()> {
+        if self.connection().route.scans_all && rand::random() {
+            let found = self.ask(args!["KEYS", "*tays*"])?;
+            return require(found.items().len() == STAYING, || {
+                format!("KEYS is wrong\nit has found {found:?}")
+            });
+        }
         let (mut cursor, mut found, count) =
             ("0".to_owned(), BTreeSet::new(), rand::random_range(3..40).to_string());
         while self.connection().route.scans_all {
@@ -390,12 +437,38 @@ impl Worker {
         Ok(())
     }
 
+    fn size(&self) -> usize {
+        2_f64.powf(rand::random_range(self.habits.largest - 8.0..self.habits.largest)) as usize
+    }
+
+    /// A pipeline that writes unique values to one key, and removes or replaces most of them at once. Only the log has all.
+    fn overwrite(&mut self) -> io::Result<()> {
+        let lines: &[&str] = match rand::random_range(0..4) {
+            // Codis moves only the keys that it is told.
+            _ if self.connection().route.is_codis => return Ok(()),
+            0 => &["SET string ?"],
+            1 => &["HSET hash a ?", "HSET hash b ?", "HSET hash ? 1", "HDEL hash a"],
+            _ => &["RPUSH list ?", "RPUSH list ?", "LPUSH list ?", "RPOP list", "LPOP list"],
+        };
+        let (mut commands, mut values) = (Vec::new(), Vec::new());
+        for _ in 0..rand::random_range(2..20) {
+            let (line, value) =
+                (lines.choose(&mut rand::rng()).unwrap(), format!("<{:016x}>", rand::random::<u64>()));
+            // With this length, a collection soon outgrows its row.
+            let line =
+                line.replacen(' ', &format!(" {{{OVERWRITTEN}}}"), 1).replace('?', &format!("{value:.<200}"));
+            values.extend(line.contains('<').then_some(value));
+            commands.push(line.split(' ').map(Vec::from).collect());
+        }
+        let (replies, ended) = self.connection().call(&commands);
+        ended.and_then(|()| self.connection().judge(&replies))?;
+        self.shared.overwritten.lock().unwrap().extend(values);
+        Ok(())
+    }
+
     /// They fill logs and disks, expire, and have elements. All copies must end with the same.
     fn write_others(&mut self) -> io::Result<()> {
-        let (number, size) = (
-            rand::random_range(0..OTHERS),
-            2_f64.powf(rand::random_range(self.shared.largest - 8.0..self.shared.largest)) as usize,
-        );
+        let (number, size) = (rand::random_range(0..OTHERS), self.size());
         let hash = format!("hash{number}");
         let field = |_| args![rand::random_range(0..400).to_string(), size.to_string()];
         let command = match rand::random_range(0..10) {
@@ -403,6 +476,9 @@ impl Worker {
                 args!["SET", format!("blob{number}"), noise(size, size.min(1024)).repeat(1 + size / 1024)]
             }
             4..7 => {
+                // The next write would hide that a key is not deleted. But Codis moves only the keys that it is told.
+                let is_reused = self.connection().route.is_codis || rand::random();
+                let number = if is_reused { number } else { rand::random_range(0..1_000_000) };
                 args!["SET", format!("brief{number}"), "1", "PX", rand::random_range(1..3_000).to_string()]
             }
             7..9 => args!["HSET", hash]
@@ -417,6 +493,7 @@ impl Worker {
 
 fn require_whole(values: &Value, place: &str) -> io::Result<()> {
     require(values.items().iter().all(|value| *value == values.items()[0]), || {
-        format!("MSET is torn {place}\n{values:?}")
+        let starts: Vec<String> = values.items().iter().map(|value| format!("{:.8}", value.said())).collect();
+        format!("MSET is torn {place}\n{starts:?}")
     })
 }

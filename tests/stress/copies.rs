@@ -191,16 +191,12 @@ fn key_of(line: &Json) -> (usize, u64, Vec<u8>) {
 }
 
 impl Capture {
-    pub fn start(primary: &Server) -> Capture {
+    /// `flags` choose what it prints.
+    pub fn start(primary: &Server, flags: &str) -> Capture {
         let (lines, mut command) = (NamedTempFile::new().unwrap(), Command::new(haypile_binary()));
-        command.args([
-            "binlog",
-            "--follow",
-            &primary.address().to_string(),
-            "--snapshot",
-            "--value-bytes",
-            "8",
-        ]);
+        command
+            .args(["binlog", "--follow", &primary.address().to_string(), "--snapshot"])
+            .args(flags.split(' '));
         let log = File::options().append(true).open(primary.log_path()).unwrap();
         Capture { child: command.stdout(lines.reopen().unwrap()).stderr(log).spawn().unwrap(), lines }
     }
@@ -254,6 +250,29 @@ impl Capture {
             }
         }
         panic!("the change capture differs\nat {differs:?}");
+    }
+
+    /// The log has every value that a string or an element has had. These begin with `<`, and have equal lengths.
+    pub fn check_values(&self, mut missing: Vec<String>) {
+        let hex = |value: &str| value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let Some(len) = missing.first().map(String::len) else { return };
+        for tries in 0..11 {
+            let text = std::fs::read_to_string(self.lines.path()).unwrap();
+            // It has fallen behind the log, and says so.
+            if text.contains(r#""copy":"begin""#) {
+                return;
+            }
+            let words = |start: &str, len: usize| {
+                text.match_indices(start).filter_map(|(at, _)| text.get(at..at + len)).collect()
+            };
+            let [plain, in_hex]: [BTreeSet<&str>; 2] = [words("<", len), words("3c", 2 * len)];
+            missing.retain(|value| !plain.contains(value.as_str()) && !in_hex.contains(hex(value).as_str()));
+            if missing.is_empty() {
+                return;
+            }
+            sleep(Duration::from_millis(40 << tries));
+        }
+        panic!("the change capture lacks a value\n{}", missing[0]);
     }
 }
 

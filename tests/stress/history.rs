@@ -41,8 +41,9 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Episode {
     pub began: Instant,
-    /// When the faults ended.
-    pub repaired: Instant,
+    /// When the faults ended, if they have held packets back. Only then may a request reach the next node and begin to wait
+    /// there, so it gets its `patience` again.
+    pub repairs: Vec<Instant>,
     pub ended: Instant,
     /// Writes with none of these bits may be lost. `None`: no write may.
     pub loses_unless: Option<u8>,
@@ -50,8 +51,7 @@ pub struct Episode {
     pub tears: bool,
     /// A former primary went on serving.
     pub is_split: bool,
-    /// How long a request may take while the faults last, and again after them: only then may it reach the
-    /// next node, and begin to wait there.
+    /// How long a request may take.
     pub patience: Option<Duration>,
     /// The lists of a pair may be on two nodes.
     pub spans_nodes: bool,
@@ -160,8 +160,10 @@ impl History {
         let found = operation.places(places);
         let (has_all, has_any) = (found.iter().all(Option::is_some), found.iter().any(Option::is_some));
         let took = |episode: &Episode| {
-            let repaired = episode.repaired.clamp(operation.sent, operation.ended);
-            (repaired - operation.sent).max(operation.ended - repaired) / operation.pipelined as u32
+            let repairs = episode.repairs.iter().map(|at| *at.clamp(&operation.sent, &operation.ended));
+            let times: Vec<Instant> =
+                [operation.sent].into_iter().chain(repairs).chain([operation.ended]).collect();
+            times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap() / operation.pipelined as u32
         };
         // A transaction over nodes waits for its keys and its prepare records, and then asks for the decision.
         let phases = |episode: &Episode| if episode.spans_nodes && operation.lists.len() > 1 { 3 } else { 1 };

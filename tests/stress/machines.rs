@@ -93,7 +93,7 @@ impl Machines {
     pub fn repair<'n>(&self, nodes: impl Iterator<Item = &'n mut Server>) {
         for machine in (1..MACHINES).filter(|_| !self.is_empty()) {
             ["spare", "resume", "heal", "empty"].iter().for_each(|verb| order(&format!("{verb} {machine}")));
-            order(&format!("slow {machine} 0"));
+            ["slow", "starve"].iter().for_each(|verb| order(&format!("{verb} {machine} 0")));
         }
         let mut started: Vec<&mut Server> = nodes.collect();
         started.retain_mut(|node| self.had(machine_of(node), "error") || !node.alive());

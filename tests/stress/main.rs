@@ -1,19 +1,26 @@
 //! The search for faults: random commands and failures, on nodes whose thresholds are small, in real time or in the
 //! simulator. `docs/testing.md` describes it.
 
+mod acknowledged;
+mod backups;
 mod bank;
 mod case;
 mod clients;
+mod commands;
 mod copies;
 mod damage;
 mod history;
+mod logs;
 mod machines;
+#[path = "../sim/message.rs"]
+mod message;
 mod model;
 mod nodes;
 mod plan;
 mod promises;
 mod route;
 mod run;
+mod search;
 mod service;
 mod shrink;
 mod variables;
@@ -24,7 +31,7 @@ use haypile_tests::harness::Options;
 use haypile_tests::repository;
 use plan::{Catalog, bank_case_of, case_of};
 use run::{Report, run, simulator};
-use std::collections::BTreeSet;
+use search::Search;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -36,7 +43,7 @@ const LONG_RUN: Duration = Duration::from_secs(7200);
 /// How often a smaller case is run before it is taken not to fail, unless the case has failed each time.
 const TRIES: u64 = 4;
 /// One of so many seeds is simulated twice.
-const REPEATED: u64 = 20;
+const REPEATED: u64 = 21;
 
 /// If not, the test is left out.
 fn can_simulate() -> bool {
@@ -60,11 +67,6 @@ fn read(file: &Path) -> Case {
     text.and_then(|text| text.parse()).unwrap_or_else(|why| panic!("{}: {why}", file.display()))
 }
 
-/// The hash, without the real time.
-fn trace(report: &Report) -> &str {
-    report.trace.split(", simulated in").next().unwrap()
-}
-
 /// Shrinks a case for at most this long, and saves it with its failure.
 fn save(name: &str, mut case: Case, mut report: Report, lasts: Duration) -> PathBuf {
     println!("{name} ({:?}): {}", case.setup, report.failure.as_ref().unwrap());
@@ -85,10 +87,7 @@ fn save(name: &str, mut case: Case, mut report: Report, lasts: Duration) -> Path
     case = shrink::shrink(failing.last().cloned().unwrap_or(case), |case| {
         (0..tries).any(|attempt| fails(case, attempt))
     });
-    let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.txt"));
-    let comment: String = report.failure.unwrap().lines().map(|line| format!("# {line}\n")).collect();
-    fs::write(&file, format!("{comment}{case}")).unwrap();
-    fs::write(file.with_extension("log"), report.logs).unwrap();
+    let file = report.save(name, &case);
     println!("{name} is saved in {}", file.display());
     file
 }
@@ -97,7 +96,12 @@ fn faults_of(case: &Case) -> usize {
     let is_fault = |event: &&Event| match event {
         Event::Command(_) | Event::Piped(_) | Event::Lost(_) => false,
         Event::Fault(
-            Fault::Wait(_) | Fault::Start(_) | Fault::Transfers | Fault::Without(_) | Fault::Compare,
+            Fault::Wait(_)
+            | Fault::Await(..)
+            | Fault::Start(_)
+            | Fault::Transfers
+            | Fault::Without(_)
+            | Fault::Compare,
         ) => false,
         Event::Fault(_) | Event::KillDuring(..) => true,
     };
@@ -105,14 +109,13 @@ fn faults_of(case: &Case) -> usize {
 }
 
 #[derive(Default)]
-struct Search {
+struct Progress {
     seeds: u64,
     /// Without those of other setups than the one that is wanted.
     ran: u64,
     faults: usize,
     /// Of the seeds that were simulated twice, those with two traces.
     unsteady: Vec<u64>,
-    reached: BTreeSet<String>,
     saved: Vec<PathBuf>,
 }
 
@@ -123,7 +126,7 @@ fn fresh_seeds() {
     Options::redis_8().expect("Redis 8.8 is the model");
     if let Some(file) = variable("HAYPILE_CASE") {
         let report = must_pass(&file, &Case { put_back: put_back(), ..read(&repository().join(&file)) });
-        return println!("reached: {:?}\n{}", report.reached, report.trace);
+        return println!("reached: {:?}\n{}", report.reached.keys(), report.trace);
     }
     let is_simulated = variable("HAYPILE_SIMULATED").is_some();
     let first =
@@ -131,38 +134,41 @@ fn fresh_seeds() {
     let lasts = Duration::from_secs(number("HAYPILE_SECONDS").unwrap_or(600));
     let shrinking = Duration::from_secs(number("HAYPILE_SHRINK_SECONDS").unwrap_or(120));
     let most_failures = number("HAYPILE_FAILURES").unwrap_or(20) as usize;
-    let (catalog, began, search) = (Catalog::read(), Instant::now(), Mutex::new(Search::default()));
+    let (search, began, progress) =
+        (Search::new(is_simulated), Instant::now(), Mutex::new(Progress::default()));
     let next_seed = || {
-        let mut search = search.lock().unwrap();
-        let goes_on = search.seeds == 0 || began.elapsed() < lasts && search.saved.len() < most_failures;
-        search.seeds += u64::from(goes_on);
-        goes_on.then(|| first + search.seeds - 1)
+        let mut progress = progress.lock().unwrap();
+        let goes_on = progress.seeds == 0 || began.elapsed() < lasts && progress.saved.len() < most_failures;
+        progress.seeds += u64::from(goes_on);
+        goes_on.then(|| first + progress.seeds - 1)
     };
     let try_seed = |seed: u64| {
-        let case = Case { put_back: put_back(), ..case_of(seed, is_simulated, &catalog) };
+        let case = Case { put_back: put_back(), ..search.case(seed) };
         let is_wanted =
             |name: &str| name.eq_ignore_ascii_case(&format!("{:?}", case.setup)) || case.has(name);
         if variable("HAYPILE_SETUP").is_some_and(|name| !is_wanted(&name)) {
             return;
         }
-        let mut report = run(&case);
+        let report = run(&case);
         if variable("HAYPILE_VERBOSE").is_some() {
             println!("seed {seed} ({:?}): {}", case.setup, report.trace);
         }
         let is_unsteady =
-            is_simulated && seed.is_multiple_of(REPEATED) && trace(&run(&case)) != trace(&report);
-        let (faults, reached) = (faults_of(&case), std::mem::take(&mut report.reached));
+            is_simulated && seed.is_multiple_of(REPEATED) && run(&case).course() != report.course();
+        let faults = faults_of(&case);
+        if report.failure.is_none() {
+            search.learn(case.clone(), report.reached.clone());
+        }
         let saved = report.failure.is_some().then(|| save(&format!("seed-{seed}"), case, report, shrinking));
-        let mut search = search.lock().unwrap();
-        search.ran += 1;
-        search.faults += faults;
-        search.unsteady.extend(is_unsteady.then_some(seed));
-        search.reached.extend(reached);
-        search.saved.extend(saved);
+        let mut progress = progress.lock().unwrap();
+        progress.ran += 1;
+        progress.faults += faults;
+        progress.unsteady.extend(is_unsteady.then_some(seed));
+        progress.saved.extend(saved);
     };
     in_parallel(is_simulated, || std::iter::from_fn(next_seed).for_each(try_seed));
-    let Search { seeds, ran, faults, unsteady, reached, saved } = search.into_inner().unwrap();
-    let missed: Vec<_> = catalog.sometimes.iter().filter(|name| !reached.contains(*name)).collect();
+    let Progress { seeds, ran, faults, unsteady, saved } = progress.into_inner().unwrap();
+    let missed = search.missed();
     println!(
         "{ran} of {seeds} seeds from {first} on, with {faults} faults, in {:.0} s: {} have failed",
         began.elapsed().as_secs_f64(),
@@ -240,6 +246,15 @@ fn move_money(cases: u64, faults: usize) {
 }
 
 #[test]
+fn a_cluster_is_backed_up_and_archived_through_faults() {
+    if can_simulate() {
+        let mut case = bank_case_of(number("HAYPILE_SEED").unwrap_or(2), 8, &Catalog::read());
+        plan::add_backups(&mut case);
+        must_pass("backups", &case);
+    }
+}
+
+#[test]
 fn money_moves_between_nodes_through_some_faults() {
     move_money(2, 10);
 }
@@ -251,6 +266,16 @@ fn money_moves_between_nodes_through_a_thousand_faults() {
 }
 
 #[test]
+fn the_registry_changes_its_voters_through_faults() {
+    if can_simulate() {
+        let report = must_pass("voters", &plan::voters_case_of(1, 1, &Catalog::read()));
+        assert!(report.reached.contains_key("sometimes: voters-changed"), "{:?}", report.reached);
+        // Without the lines of `agreed!`, every case would pass their comparison.
+        assert!(report.comparisons > 0, "no two nodes have logged the same subject");
+    }
+}
+
+#[test]
 fn a_seed_has_one_trace() {
     let catalog = Catalog::read();
     for setup in [case::Setup::Model, case::Setup::Cluster].into_iter().filter(|_| can_simulate()) {
@@ -259,7 +284,7 @@ fn a_seed_has_one_trace() {
         case.events.truncate(if setup == case::Setup::Model { 400 } else { 10 });
         let other = Case { schedule: Some(0), ..case.clone() };
         let [first, second, other] = [&case, &case, &other].map(run);
-        assert_eq!(trace(&first), trace(&second));
-        assert_ne!(trace(&first), trace(&other));
+        assert_eq!(first.course(), second.course());
+        assert_ne!(first.course(), other.course());
     }
 }

@@ -1,10 +1,11 @@
 //! `Setup::Model`: Redis is the model for replies and data, and all copies must equal the primary.
 
 use crate::case::{Case, Event, Fault};
-use crate::clients::Clients;
+use crate::clients::{Clients, OVERWRITTEN};
 use crate::copies::{self, Capture, Moment, assert_same, lasting};
 use crate::machines::{Machines, configure, machine_of, order, prepare};
 use crate::nodes::Nodes;
+use crate::plan::SLOTS;
 use crate::route::Route;
 use crate::run::World;
 use haypile_tests::args;
@@ -19,7 +20,8 @@ pub struct Model {
     case: Case,
     nodes: Nodes,
     clients: Clients,
-    capture: Option<Capture>,
+    /// Of all keys, and of the values that `Clients::take_overwritten` names.
+    captures: Option<[Capture; 2]>,
     /// A Redis that follows the first node.
     redis_replica: Option<Server>,
     /// A node that follows the model, on the machine after those of the case, with the orders for it.
@@ -82,7 +84,7 @@ impl World for Model {
         self.clients.check(&history);
         let moment = self.moment.take();
         self.fault(&Fault::Compare);
-        (self.capture, self.redis_replica) = (None, None);
+        (self.captures, self.redis_replica) = (None, None);
         if let Some((node, machines)) = &mut self.of_redis {
             machines.repair([&mut *node].into_iter());
             copies::await_same("a node that follows Redis", node, &self.nodes.pair.theirs.server);
@@ -113,7 +115,11 @@ impl Model {
         Model {
             case: Case { events: Vec::new(), ..case.clone() },
             clients: Clients::new(route),
-            capture: case.has("capture").then(|| Capture::start(nodes.primary())),
+            captures: case.has("capture").then(|| {
+                let slot = crc32fast::hash(OVERWRITTEN.as_bytes()) % u32::from(SLOTS);
+                ["--value-bytes 8", &format!("--table {TABLE} --slot {slot}")]
+                    .map(|flags| Capture::start(nodes.primary(), flags))
+            }),
             redis_replica: case
                 .has("redis-follows")
                 .then(|| Server::start(redis.with(&["--replicaof", "127.0.0.1", &port]))),
@@ -166,13 +172,17 @@ impl Model {
                 nodes.await_replicas();
                 let want = lasting(nodes.primary());
                 nodes.replicas.iter().for_each(|replica| assert_same("a replica", &lasting(replica), &want));
-                self.capture.iter().for_each(|capture| capture.check(nodes.primary()));
+                if let Some([of_keys, of_values]) = &self.captures {
+                    of_keys.check(nodes.primary());
+                    of_values.check_values(clients.take_overwritten());
+                }
                 if let Some(redis) = &self.redis_replica {
                     copies::await_same("a Redis that follows", redis, nodes.primary());
                 }
                 if self.case.has("archive") && self.moment.is_none() {
                     self.moment = Some(Moment::now(nodes.primary()));
                 }
+                clients.change_habits();
                 drop(held);
                 self.compare_with_redis();
             }
@@ -189,7 +199,7 @@ impl Model {
         if !is_planned {
             self.nodes.promote();
             // They would see the writes that are to be lost.
-            (self.capture, self.redis_replica) = (None, None);
+            (self.captures, self.redis_replica) = (None, None);
         }
         self.nodes.swap_roles();
         self.follow_roles();

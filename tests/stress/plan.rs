@@ -1,20 +1,16 @@
 //! Makes a case from a seed. Each seed has only some kinds of commands and faults, so that it has many of each.
 
 use crate::case::{Case, Event, Fault, Node, Setup};
-use crate::route;
-use haypile_tests::args;
-use haypile_tests::generator::{Generator, Step};
+use crate::{commands, route};
 use haypile_tests::harness::haypile_binary;
-use haypile_tests::pair::CONNECTIONS;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use std::process::Command;
 
 /// Lower seeds damage no files.
 pub const DAMAGE_FROM: u64 = 10_000_000_000;
-const EVENTS: usize = 1_500;
-const SLOTS: u16 = 1024;
+pub const SLOTS: u16 = 1024;
 const FAST_PATHS: [&str; 6] =
     ["write-batch", "list-ends", "plain-commands", "name-tables", "direct-reads", "piece-family"];
 
@@ -28,7 +24,7 @@ const OF_NODE: Choices = &[
     (0.3, "--binlog-retention-bytes=0"),
 ];
 const OF_MODEL: Choices =
-    &[(0.2, "always"), (0.2, "capture"), (0.4, "redis-follows"), (0.1, "follows-redis")];
+    &[(0.2, "always"), (0.3, "capture"), (0.4, "redis-follows"), (0.1, "follows-redis")];
 const OF_CLUSTER: Choices = &[
     (0.7, "--cluster-consistency=majority"),
     (0.25, "--cluster-layout=single"),
@@ -44,7 +40,7 @@ fn some_of(choices: Choices, rng: &mut StdRng) -> Vec<String> {
 }
 
 /// Each order of magnitude is as likely as the next.
-fn between(least: f64, most: f64, rng: &mut StdRng) -> u64 {
+pub fn between(least: f64, most: f64, rng: &mut StdRng) -> u64 {
     (least * (most / least).powf(rng.random())).round() as u64
 }
 
@@ -76,10 +72,16 @@ impl Catalog {
     /// `shares`: the parts of all knobs that it may get.
     fn node(&self, shares: &[f64], rng: &mut StdRng) -> Node {
         let (share, mut settings) = (*shares.choose(rng).unwrap(), some_of(OF_NODE, rng));
+        // Knobs with the same first word belong to one path, whose deepest states need them all.
+        let path =
+            self.knobs.choose(rng).filter(|_| share > 0.0).and_then(|(name, ..)| name.split('-').next());
         for (name, min, max) in &self.knobs {
             let value = between(*min, *max, rng).min(between(*min, *max, rng));
-            settings.extend(rng.random_bool(share).then(|| format!("{name}={value}")));
+            let is_lowered = rng.random_bool(share) || name.split('-').next() == path;
+            settings.extend(is_lowered.then(|| format!("{name}={value}")));
         }
+        // A case is short, and without flushes it would never meet what is in files.
+        settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "flush-now=20".into()));
         settings
             .extend(FAST_PATHS.iter().filter(|_| rng.random_bool(0.1)).map(|name| format!("without-{name}")));
         let shards = rng.random_range(1..=4);
@@ -90,9 +92,12 @@ impl Catalog {
 pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     use Setup::*;
     let mut rng = StdRng::seed_from_u64(seed);
-    let setups = [(Model, 9), (Replicas, 8), (Sharding, 2), (Codis, 1), (Cluster, 4)];
+    let setups = [(Model, 9), (Replicas, 8), (Sharding, 3), (Codis, 2), (Cluster, 4)];
     let setup =
         if is_simulated { setups.choose_weighted(&mut rng, |(_, weight)| *weight).unwrap().0 } else { Model };
+    if setup == Cluster && seed >= DAMAGE_FROM && seed.is_multiple_of(7) {
+        return voters_case_of(seed, 2, catalog);
+    }
     let mut case = Case { schedule: is_simulated.then_some(seed), setup, ..Case::default() };
     let (counts, choices): (&[usize], Choices) = match setup {
         Model => (&[1, 2, 2, 2, 3], OF_MODEL),
@@ -118,12 +123,15 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     }
     case.clients = *if setup == Model { &[0, 0, 2, 4] } else { &[2, 4, 4, 6] }.choose(&mut rng).unwrap();
     if setup == Model {
-        add_commands(&mut case, Generator::new(rng))
+        commands::add(&mut case, rng)
     } else {
         add_episodes(&mut case, &mut rng);
         let can_heal = matches!(setup, Replicas | Cluster) && !case.has("earlier-version");
         if seed >= DAMAGE_FROM && can_heal && rng.random_bool(0.5) {
             add_damage(&mut case, &mut rng);
+        }
+        if seed >= DAMAGE_FROM && case.has("transactions") && rng.random_bool(0.5) {
+            add_backups(&mut case);
         }
     }
     case
@@ -146,6 +154,19 @@ fn add_damage(case: &mut Case, rng: &mut StdRng) {
         let (before, after) =
             episode.split_at(if rng.random() { 0 } else { rng.random_range(0..episode.len()) });
         case.events.extend([before, &faults, after].concat());
+    }
+}
+
+/// Gives a cluster in which money moves an archive, backups between its faults, and a node whose clock is wrong.
+pub fn add_backups(case: &mut Case) {
+    let rng = &mut StdRng::seed_from_u64(case.schedule.unwrap_or(0));
+    case.settings
+        .extend(["backups".into(), format!("--cluster-archive-seconds={}", between(1.0, 20.0, rng))]);
+    let backups = (0..4).map(|_| Fault::Tool("backup @backups".into()));
+    for fault in
+        backups.chain(faults_of("step", rng.random_range(0..case.nodes.len()), case.nodes.len(), rng))
+    {
+        case.events.insert(rng.random_range(0..=case.events.len()), Event::Fault(fault));
     }
 }
 
@@ -189,95 +210,42 @@ pub fn bank_case_of(seed: u64, count: usize, catalog: &Catalog) -> Case {
     }
 }
 
-fn add_commands(case: &mut Case, mut generator: Generator) {
-    generator.favour_some();
-    let (rng, count) = (&mut generator.rng, if case.schedule.is_some() { 13 } else { 10 });
-    let kinds: Vec<usize> = (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..count)).collect();
-    let (faults, pipelines) = (*[0.003, 0.01].choose(rng).unwrap(), *[0.0, 0.02, 0.2].choose(rng).unwrap());
-    let mut compared = 0;
-    while case.events.len() < EVENTS || generator.busy() {
-        let is_free = !generator.busy();
-        if is_free && generator.rng.random_bool(faults) {
-            let kind = *kinds.choose(&mut generator.rng).unwrap();
-            add_fault(case, kind, &mut generator);
-        } else if is_free && case.events.len() > compared + 300 {
-            // Later commands would hide a difference.
-            compared = case.events.len();
-            case.events.push(Event::Fault(Fault::Compare));
-        } else if is_free && generator.rng.random_bool(pipelines) {
-            case.events.extend(pipeline(&mut generator).into_iter().map(Event::Piped));
-        } else {
-            case.events.push(Event::Command(generator.any(CONNECTIONS)));
-        }
-    }
-    if case.clients > 0 {
-        case.events.iter_mut().for_each(spare_shared_keys);
-    }
-}
-
-/// Half of all pipelines keep to one key, as those that fill a collection do.
-fn pipeline(generator: &mut Generator) -> Vec<Step> {
-    let rng = &mut generator.rng;
-    let length = if rng.random_bool(0.03) { rng.random_range(100..1000) } else { rng.random_range(2..=50) };
-    let (connection, tries) = (rng.random_range(0..CONNECTIONS), *[1, 60].choose(rng).unwrap());
-    let first = generator.pipelined(connection);
-    let mut next = |_| {
-        (0..tries)
-            .map(|_| generator.pipelined(connection))
-            .find(|step| tries == 1 || step.args.get(1) == first.args.get(1))
-    };
-    let rest: Vec<Step> = (1..length).filter_map(&mut next).collect();
-    [vec![first], rest].concat()
-}
-
-fn add_fault(case: &mut Case, kind: usize, generator: &mut Generator) {
-    let rng = &mut generator.rng;
-    let (node, first) = (rng.random_range(0..case.nodes.len()), rng.random_range(0..SLOTS));
-    let fault = match kind {
-        0 => Fault::Kill(node),
-        1 => Fault::Stop(node),
-        2 => [Fault::Pause, Fault::Resume].choose(rng).unwrap().clone(),
-        3 => Fault::FullSync(node.max(1)),
-        4 => Fault::Failover,
-        5 => Fault::MoveSlots(first, rng.random_range(first..SLOTS), rng.random_range(0..4)),
-        6 => [Fault::Backup, Fault::Compare].choose(rng).unwrap().clone(),
-        7 => {
-            let micros = between(16.0, 4096.0, rng);
-            return case.events.push(Event::KillDuring(micros, generator.pipelined(0)));
-        }
-        8 | 9 => {
-            let lost = rng.random_range(0..100);
-            case.events.push(Event::Fault(Fault::Promote));
-            for _ in 0..lost {
-                let kind = if generator.rng.random_bool(0.7) { Event::Lost } else { Event::Piped };
-                case.events.push(kind(generator.pipelined(0)));
+/// A cluster whose registry changes its voters during faults: `rounds` times, a node is drained and then kept.
+pub fn voters_case_of(seed: u64, rounds: usize, catalog: &Catalog) -> Case {
+    const KINDS: [&str; 9] = ["kill", "stop", "pause", "isolate", "cut", "power-cut", "aim", "aim", "wipe"];
+    let (rng, count) = (&mut StdRng::seed_from_u64(seed), 4 + seed as usize % 2);
+    let nodes = (0..count).map(|_| Node { shards: 1, cores: 1, ..catalog.node(&[0.0], rng) }).collect();
+    let mut faults = Vec::new();
+    for drained in 0..rounds {
+        for how in ["--wait", "--cancel"] {
+            // A node that has just started plans nothing.
+            faults.extend([Fault::Wait(5_000), Fault::Tool(format!("drain @{drained} {how} --yes"))]);
+            for _ in 0..rng.random_range(1..=2) {
+                let (kind, node) = (*KINDS.choose(rng).unwrap(), rng.random_range(0..count));
+                faults.push(Fault::Wait(rng.random_range(300..3_500)));
+                faults.extend(beginning_of(kind, node, count, rng));
             }
-            Fault::Rejoin
+            // A silent voter is replaced after 13 seconds.
+            let lasts = if rng.random_bool(0.3) { rng.random_range(13_000..16_000) } else { 500 };
+            faults.extend([Fault::Wait(lasts), Fault::Compare]);
         }
-        10 => Fault::Order(format!("power-cut {}", node + 1)),
-        _ => {
-            let machines = case.nodes.len() + usize::from(case.has("follows-redis"));
-            let kind = *["aim", "aim", "isolate", "reset", "fill"].choose(rng).unwrap();
-            let faults = faults_of(kind, rng.random_range(0..machines), machines, rng);
-            let orders = faults.into_iter().filter(|fault| matches!(fault, Fault::Order(_)));
-            case.events.extend(orders.take(machines).map(Event::Fault));
-            Fault::Wait(between(1.0, 300.0, rng))
-        }
-    };
-    case.events.push(Event::Fault(fault));
-}
-
-/// Replaces a command that would change the table of the shared keys. A script has its command among its arguments.
-fn spare_shared_keys(event: &mut Event) {
-    if let Event::Command(step) | Event::Piped(step) | Event::KillDuring(_, step) = event
-        && step.args.iter().any(|word| word.eq_ignore_ascii_case(b"FLUSHALL"))
-    {
-        *step = Step::new(step.connection, args!["PING"]);
+    }
+    faults.extend(outage(count, rng));
+    let settings = ["voters", "--cluster-consistency=majority"].map(str::to_owned).into();
+    let events = faults.into_iter().map(Event::Fault).collect();
+    Case {
+        schedule: Some(seed),
+        setup: Setup::Cluster,
+        settings,
+        nodes,
+        clients: 2,
+        events,
+        ..Case::default()
     }
 }
 
 /// A fault, and after it the one that ends it, if there is one.
-fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
+pub fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
     let (machine, other) = (node + 1, (node + rng.random_range(1..nodes.max(2))) % nodes);
     let order = |verb: &str, rest: &dyn std::fmt::Display| {
         Fault::Order(format!("{verb} {machine} {rest}").trim_end().into())
@@ -300,6 +268,7 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
         "swap" => vec![Fault::Swap(node, other), start, Fault::Start(other)],
         "pause" => vec![order("pause", &""), order("resume", &"")],
         "cut" => vec![order("cut", &(other + 1)), order("heal", &"")],
+        "hold" => vec![order("hold", &(other + 1)), order("heal", &"")],
         "isolate" => {
             let others = (1..=nodes).filter(|other| *other != machine);
             others
@@ -308,10 +277,13 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
         }
         "reset" => vec![order("reset", &(other + 1))],
         "fill" => {
-            let room = format!("{} {}", between(1.0, 1e6, rng), ["", "copy-on-write"].choose(rng).unwrap());
+            // A log has its room in advance, so only with copy-on-write is it full at once.
+            let kind = if rng.random_bool(0.7) { "copy-on-write" } else { "" };
+            let room = format!("{} {kind}", between(1.0, 1e6, rng).min(between(1.0, 1e6, rng)));
             vec![order("fill", &room), order("empty", &"")]
         }
         "slow" => vec![order("slow", &between(10.0, 3_000.0, rng)), order("slow", &0)],
+        "starve" => vec![order("starve", &between(10.0, 2_000.0, rng)), order("starve", &0)],
         "step" => vec![order("step", &(between(100.0, 4e6, rng) as i64 * [1, -1].choose(rng).unwrap()))],
         "drift" => vec![order("drift", &rng.random_range(-20_000..20_000))],
         "promote" => vec![Fault::Promote],
@@ -331,20 +303,135 @@ fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fau
     }
 }
 
-fn add_episodes(case: &mut Case, rng: &mut StdRng) {
-    let common = "aim error stop stop power-cut pause cut cut isolate reset fill fill slow step drift";
-    let (own, always) = match case.setup {
-        Setup::Replicas => ("promote promote promote full-sync wipe move-many-slots", ""),
-        Setup::Cluster => ("move move move drain rebalance wipe swap", ""),
-        _ => ("", "move-slots move-slots"),
+/// The kinds of faults that suit a case, each as often as it is to be chosen.
+fn kinds_of(case: &Case) -> Vec<&'static str> {
+    let common =
+        "aim error stop stop power-cut pause cut hold isolate reset fill fill slow starve step drift";
+    let own = match case.setup {
+        Setup::Replicas => "promote promote promote full-sync wipe move-many-slots",
+        Setup::Cluster => "move move move drain rebalance wipe swap swap",
+        _ => "cut hold hold reset",
     };
     let is_alone = case.nodes.len() == 1;
     let mut all: Vec<&str> = [common, own].iter().flat_map(|kinds| kinds.split_whitespace()).collect();
     all.retain(|kind| {
         !is_alone
-            || !["cut", "isolate", "reset", "promote", "full-sync", "wipe", "pause", "drift"].contains(kind)
+            || !["cut", "hold", "isolate", "reset", "promote", "full-sync", "wipe", "pause", "drift"]
+                .contains(kind)
     });
-    for _ in 0..rng.random_range(if case.setup == Setup::Cluster { 2..=3 } else { 3..=6 }) {
+    all
+}
+
+/// The same case until a node has logged a message during this event. A fault comes with the message, and then others.
+pub fn variation(case: &Case, event: usize, node: usize, message: &str, seed: u64) -> Case {
+    let (rng, nodes) = (&mut StdRng::seed_from_u64(seed), case.nodes.len());
+    let mut faults = match &case.events[event] {
+        Event::Fault(Fault::Compare | Fault::Transfers) => vec![Fault::Rejoin],
+        Event::Fault(Fault::Wait(_) | Fault::Await(..) | Fault::Without(_)) => Vec::new(),
+        Event::Fault(cause) => vec![cause.clone()],
+        _ => unreachable!("only the model has commands"),
+    };
+    let kinds = [*["kill", "power-cut", "aim"].choose(rng).unwrap(), kinds_of(case).choose(rng).unwrap()];
+    for (message, millis) in [(message, 20_000), ("", 2_000), (message, 2_000)] {
+        faults.push(Fault::Await(node, millis, message.into()));
+        let (kind, victim) = (*kinds.choose(rng).unwrap(), mostly(node, nodes, rng));
+        faults.extend(beginning_of(kind, victim, nodes, rng));
+        faults.extend([Fault::Wait(between(5.0, 6_000.0, rng)), Fault::Rejoin]);
+    }
+    let events = case.events[..event].iter().cloned().chain(faults.into_iter().map(Event::Fault)).collect();
+    Case { events, ..case.clone() }
+}
+
+fn mostly(node: usize, nodes: usize, rng: &mut StdRng) -> usize {
+    if rng.random_bool(0.5) { node } else { rng.random_range(0..nodes) }
+}
+
+/// A fault without its end.
+fn beginning_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
+    let mut faults = faults_of(kind, node, nodes, rng);
+    faults.truncate(if kind == "isolate" { usize::MAX } else { 1 });
+    faults
+}
+
+/// One round of faults that meet each other: work of the nodes and a fault that lasts, in either order, and then a sudden
+/// one. Any of them may be missing. Chance alone seldom puts such three on one node, and ends them in time for the next try.
+fn rounds(case: &Case, rng: &mut StdRng) -> Vec<Fault> {
+    const LASTING: [&str; 13] = [
+        "cut", "cut", "hold", "isolate", "pause", "kill", "fill", "fill", "fill", "slow", "starve", "starve",
+        "error",
+    ];
+    const SUDDEN: [&str; 11] =
+        ["kill", "kill", "power-cut", "power-cut", "aim", "aim", "stop", "reset", "step", "swap", "swap"];
+    let (work, chance): (&[&'static str], f64) = match case.setup {
+        Setup::Replicas => (&["promote", "promote", "full-sync", "move-many-slots", "move-many-slots"], 0.4),
+        Setup::Cluster => (&["move"], 0.3),
+        _ => (&["move-slots"], 0.8),
+    };
+    let (all, nodes) = (kinds_of(case), case.nodes.len());
+    let mut one_of = |kinds: &[&'static str], chance: f64| {
+        let suits = |kind: &&str| all.contains(kind) || ["kill", "move-slots"].contains(kind);
+        kinds.iter().copied().filter(suits).choose(rng).filter(|_| rng.random_bool(chance))
+    };
+    let (work, sudden) = (one_of(work, chance), one_of(&SUDDEN, 0.7));
+    let lasting = one_of(&LASTING, if sudden.is_some() { 0.75 } else { 1.0 });
+    let mut faults = Vec::new();
+    for _ in 0..if case.setup == Setup::Cluster || sudden.is_none() { 1 } else { rng.random_range(1..=4) } {
+        let node = rng.random_range(0..nodes);
+        let mut first = [work, lasting];
+        first.shuffle(rng);
+        for kind in first.into_iter().flatten() {
+            let is_pair = Some(kind) == lasting
+                && nodes > 2
+                && rng.random_bool(if sudden.is_some() { 0.15 } else { 0.5 });
+            for node in (node..).take(1 + usize::from(is_pair)) {
+                faults.extend(beginning_of(kind, node % nodes, nodes, rng));
+            }
+            faults.push(gap(node, rng));
+        }
+        match sudden {
+            // These cost no start of a node.
+            Some(kind @ ("step" | "reset")) => {
+                for _ in 0..rng.random_range(1..=12) {
+                    faults.push(gap(node, rng));
+                    faults.extend(faults_of(kind, node, nodes, rng));
+                }
+            }
+            Some(kind) => {
+                let victim = if rng.random() { node } else { mostly(node, nodes, rng) };
+                faults.push(gap(victim, rng));
+                faults.extend(beginning_of(kind, victim, nodes, rng));
+                faults.push(Fault::Wait(between(
+                    5.0,
+                    if case.setup == Setup::Cluster { 6e3 } else { 5e2 },
+                    rng,
+                )));
+            }
+            // Until all timeouts have passed.
+            None => faults.push(Fault::Wait(*[3_000, 20_000, 20_000].choose(rng).unwrap())),
+        }
+        faults.extend([Fault::Rejoin, Fault::Wait(between(100.0, 2_000.0, rng))]);
+    }
+    faults.push(Fault::Compare);
+    faults
+}
+
+/// The time until the next fault.
+fn gap(node: usize, rng: &mut StdRng) -> Fault {
+    match rng.random_bool(0.4) {
+        true => Fault::Await(node, between(200.0, 2_000.0, rng), String::new()),
+        false => Fault::Wait(between(2.0, 1_000.0, rng)),
+    }
+}
+
+fn add_episodes(case: &mut Case, rng: &mut StdRng) {
+    let all = kinds_of(case);
+    let always =
+        if matches!(case.setup, Setup::Sharding | Setup::Codis) { "move-slots move-slots" } else { "" };
+    for _ in 0..rng.random_range(if case.setup == Setup::Cluster { 2..=3 } else { 2..=5 }) {
+        if rng.random_bool(0.75) {
+            case.events.extend(rounds(case, rng).into_iter().map(Event::Fault));
+            continue;
+        }
         let count = rng.random_range(1..=3);
         let crash = ["kill", "power-cut", "aim", ""].choose(rng).unwrap().split_whitespace();
         let kinds: Vec<&str> =
@@ -372,21 +459,27 @@ fn outage(nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
     }
     let kind = *["kill", "stop", "power-cut", "pause", "isolate", "aim", "error"].choose(rng).unwrap();
     let node = rng.random_range(0..nodes);
-    let count = if kind == "isolate" { usize::MAX } else { 1 };
-    faults.extend(faults_of(kind, node, nodes, rng).into_iter().take(count));
+    faults.extend(beginning_of(kind, node, nodes, rng));
     faults.extend([Fault::Wait(500), Fault::Without(node), Fault::Compare]);
     faults
 }
 
-/// Faults with their times in milliseconds. They often hit one node again and again, or two at once.
+/// Faults with their times in milliseconds. They often hit one node again and again, or two at once, or wait for a rare state.
 fn episode(kinds: &[&str], nodes: usize, rng: &mut StdRng) -> Vec<(u64, Fault)> {
     let (mut faults, mut now, mut node) = (Vec::new(), 0, rng.random_range(0..nodes));
-    let longest = *[50.0, 500.0, 500.0, 6_000.0].choose(rng).unwrap();
-    for _ in 0..rng.random_range(2..=8) {
+    let (longest, most) = *[(50.0, 25), (500.0, 8), (500.0, 8), (6_000.0, 8)].choose(rng).unwrap();
+    let (in_pairs, awaiting) = (*[0.1, 0.1, 0.7].choose(rng).unwrap(), *[0.0, 0.3, 0.8].choose(rng).unwrap());
+    for _ in 0..rng.random_range(2..=most) {
         now += between(longest / 50.0, longest, rng);
-        node = if rng.random_bool(0.5) { node } else { rng.random_range(0..nodes) };
+        node = mostly(node, nodes, rng);
+        if rng.random_bool(awaiting) {
+            faults.push((
+                now,
+                Fault::Await(mostly(node, nodes, rng), between(100.0, 2_000.0, rng), String::new()),
+            ));
+        }
         let kind = *kinds.choose(rng).unwrap();
-        for node in (node..).take(if nodes > 1 && rng.random_bool(0.15) { 2 } else { 1 }) {
+        for node in (node..).take(if nodes > 1 && rng.random_bool(in_pairs) { 2 } else { 1 }) {
             let mut at = now;
             for fault in faults_of(kind, node % nodes, nodes, rng) {
                 faults.push((at, fault));
@@ -395,12 +488,20 @@ fn episode(kinds: &[&str], nodes: usize, rng: &mut StdRng) -> Vec<(u64, Fault)> 
         }
     }
     faults.sort_by_key(|(at, _)| *at);
-    // The ends of the last faults come too late.
-    let end = now + between(longest / 10.0, longest * 2.0, rng);
+    // The ends of the last faults come too late. In some episodes these last until all timeouts have passed.
+    let lasts_long = rng.random_bool(if kinds.len() < 3 { 0.25 } else { 0.05 });
+    let mut end = now + if lasts_long { 1 } else { between(longest / 10.0, longest * 2.0, rng) };
     faults.retain(|(at, _)| *at < end);
-    faults.push((
-        end + if rng.random_bool(if kinds.len() < 3 { 0.25 } else { 0.05 }) { 20_000 } else { 0 },
-        Fault::Compare,
-    ));
+    end += if lasts_long { 20_000 } else { 0 };
+    // One more while the nodes recover.
+    if rng.random_bool(0.3) {
+        let (kind, victim) = (*kinds.choose(rng).unwrap(), mostly(node, nodes, rng));
+        let recovering = [Fault::Rejoin, Fault::Await(node, 2_000, String::new())];
+        faults.extend(
+            recovering.into_iter().chain(beginning_of(kind, victim, nodes, rng)).map(|fault| (end, fault)),
+        );
+        end += between(5.0, 5_000.0, rng);
+    }
+    faults.push((end, Fault::Compare));
     faults
 }

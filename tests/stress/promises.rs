@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 /// What has happened since all nodes were last well, and had synced everything.
 pub struct Troubles {
     pub began: Instant,
+    /// When the faults of all machines have ended.
+    pub repairs: Vec<Instant>,
     pub machines: Machines,
     /// The nodes that anything has happened to.
     nodes: BTreeSet<usize>,
@@ -39,6 +41,7 @@ impl Troubles {
         let (machines, nodes) = Default::default();
         Troubles {
             began: Instant::now(),
+            repairs: Vec::new(),
             machines,
             nodes,
             always_hit: (0..MACHINES).collect(),
@@ -64,7 +67,7 @@ impl Troubles {
         (0..MACHINES).filter(|node| self.machines.had(node + 1, "power-cut")).collect()
     }
 
-    pub fn episode(&self, case: &Case, primary: usize, repaired: Instant) -> Episode {
+    pub fn episode(&self, case: &Case, primary: usize) -> Episode {
         let (without_power, is_split) = (self.without_power(), primary != self.first_primary);
         let is_majority = case.has("--cluster-consistency=majority");
         let loses_unless = match case.setup {
@@ -80,11 +83,12 @@ impl Troubles {
             _ if without_power.is_empty() => None,
             _ => Some(SYNCED),
         };
-        let stands_still = |word: &str| (1..MACHINES).any(|machine| self.machines.had(machine, word));
-        let has_bound = case.setup == Setup::Cluster && !["pause", "slow"].into_iter().any(stands_still);
+        let had = |word: &str| (1..MACHINES).any(|machine| self.machines.had(machine, word));
+        let has_bound = case.setup == Setup::Cluster && !["pause", "slow", "starve"].into_iter().any(had);
+        let held_packets = self.has_wiped || ["cut", "hold", "power-cut"].into_iter().any(had);
         Episode {
             began: self.began,
-            repaired,
+            repairs: if held_packets { self.repairs.clone() } else { Vec::new() },
             ended: Instant::now(),
             loses_unless,
             tears: case.has("--cluster-layout=single") && (!is_majority || self.nodes.len() > 1),

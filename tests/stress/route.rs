@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub type Command = Vec<Vec<u8>>;
 
@@ -45,12 +45,20 @@ pub struct Route {
 }
 
 impl Route {
-    pub fn pause(&self) -> Duration {
-        match self.busy_until {
-            None => Duration::from_millis(2),
-            Some(until) if Instant::now() < until => Duration::from_micros(rand::random_range(0..3_000)),
-            Some(_) => Duration::from_millis(rand::random_range(10..600)),
-        }
+    /// Pauses that are in step end at the same moments.
+    pub fn pause(&self, is_in_step: bool) -> Duration {
+        let micros = match self.busy_until {
+            None => 2_000,
+            Some(until) if Instant::now() < until => rand::random_range(0..3_000),
+            Some(_) => rand::random_range(10_000..600_000),
+        };
+        let step = if micros < 10_000 { 2_000 } else { 200_000 };
+        let now = u64::from(UNIX_EPOCH.elapsed().unwrap().subsec_micros());
+        Duration::from_micros(if is_in_step {
+            (now + micros / 2).next_multiple_of(step) - now
+        } else {
+            micros
+        })
     }
 }
 

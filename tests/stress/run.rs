@@ -1,14 +1,15 @@
 //! Runs a case, in real time or in the simulator, and reports how it went.
 
 use crate::case::{Case, Event, Setup};
-use crate::machines::is_simulated;
+use crate::logs::{Logs, Reached};
+use crate::machines::{is_simulated, machine_of};
 use crate::model::Model;
 use crate::service::Service;
 use haypile_tests::harness::{Options, Server};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::io::{Seek, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, SystemTime};
 
@@ -23,8 +24,9 @@ pub struct Report {
     pub events: usize,
     /// When the faults came, and the ends of the nodes' logs.
     pub logs: String,
-    /// The rare states that the nodes have reported.
-    pub reached: BTreeSet<String>,
+    pub reached: Reached,
+    /// See `Logs::comparisons`.
+    pub comparisons: usize,
     /// How many transfers of `bank.rs` have happened in a simulation.
     pub transfers: usize,
     /// The simulator's last line.
@@ -34,6 +36,33 @@ pub struct Report {
 impl Report {
     pub fn kind(&self) -> Option<&str> {
         self.failure.as_ref()?.lines().next()
+    }
+
+    /// The trace without the real time.
+    pub fn course(&self) -> &str {
+        self.trace.split(", simulated in").next().unwrap()
+    }
+
+    /// The simulated ones, rounded up.
+    pub fn seconds(&self) -> Option<u64> {
+        self.course()
+            .split_once(" calls and ")?
+            .1
+            .split('.')
+            .next()?
+            .parse::<u64>()
+            .ok()
+            .map(|whole| whole + 1)
+    }
+
+    /// Saves a case that has failed, and the logs beside it.
+    pub fn save(&self, name: &str, case: &Case) -> PathBuf {
+        let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.txt"));
+        let comment: String =
+            self.failure.iter().flat_map(|text| text.lines()).map(|line| format!("# {line}\n")).collect();
+        std::fs::write(&file, format!("{comment}{case}")).unwrap();
+        std::fs::write(file.with_extension("log"), &self.logs).unwrap();
+        file
     }
 }
 
@@ -57,8 +86,15 @@ pub fn run(case: &Case) -> Report {
 fn run_here(case: &Case, world: &mut dyn World) -> Report {
     let (mut report, began) = (Report::default(), Instant::now());
     let is_same_pipeline = |one: &Event, next: &Event| matches!((one, next), (Event::Piped(one), Event::Piped(next)) if one.connection == next.connection);
+    let mut logs = Logs::default();
+    // Returns whether the case goes on.
+    let mut read_logs = |world: &mut dyn World, event: usize| {
+        world.nodes().iter().for_each(|node| logs.read(&node.log_path(), machine_of(node) - 1, event));
+        logs.failure.is_none()
+    };
     let played = catch_unwind(AssertUnwindSafe(|| {
         world.begin();
+        read_logs(world, case.events.len());
         for together in case.events.chunk_by(is_same_pipeline) {
             report.events += together.len();
             if let Event::Fault(_) = together[0] {
@@ -67,26 +103,21 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
                 report.logs += &format!("{time} ({since:.6} s) {}\n", together[0]);
             }
             world.play(together);
+            if matches!(together[0], Event::Fault(_)) && !read_logs(world, report.events - 1) {
+                return;
+            }
         }
         world.end();
     }));
-    report.failure = played.err().map(|panic| {
+    read_logs(world, case.events.len());
+    (report.reached, report.comparisons) = (logs.reached, logs.comparisons);
+    report.failure = logs.failure.or(played.err().map(|panic| {
         let text = panic.downcast_ref::<&str>().map(ToString::to_string);
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
-    });
-    for node in world.nodes() {
-        let bytes = std::fs::read(node.log_path()).unwrap_or_default();
-        let log = String::from_utf8_lossy(&bytes);
-        report
-            .reached
-            .extend(log.lines().filter_map(|line| Some(line.split_once("sometimes: ")?.1.to_owned())));
-        // That is the cause of whatever else was seen.
-        if let Some(at) = log.find("panicked at ") {
-            report.failure =
-                Some(format!("a node has {}", log[at..].lines().take(30).collect::<Vec<_>>().join("\n")));
-        }
-        let end = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(LOG_BYTES)..]);
-        report.logs += &format!("--- the node at port {}:\n{end}", node.port());
+    }));
+    report.failure = report.failure.or_else(|| logs.acknowledged.check(case));
+    for node in world.nodes().iter().filter(|_| report.failure.is_some()) {
+        report.logs += &format!("--- the node at port {}:\n{}", node.port(), node.log_tail_of(LOG_BYTES));
     }
     report
 }
@@ -105,7 +136,9 @@ fn simulate(case: &Case, seed: u64) -> Report {
     // The other variables would make a seed depend on how it was started.
     let kept = ["HAYPILE_BIN", "HAYPILE_OLD", "RUST_BACKTRACE", "SIM_TRACE"];
     command.envs(std::env::vars().filter(|(name, _)| kept.contains(&name.as_str())));
-    command.env("HAYPILE_FAULT", case.put_back.join(","));
+    // With one length, a past fault changes the course only where its code does.
+    command.env("HAYPILE_FAULT", format!("{:,<512}", case.put_back.join(",")));
+    command.envs(case.seconds_max.map(|seconds| ("SIM_SECONDS", seconds.to_string())));
     command.env("PATH", "/usr/bin:/bin").env("HAYPILE_REDIS", Options::redis_8().unwrap().binary.unwrap());
     let output = command.stdin(input).output().expect("haypile-sim is built");
     let [said, errors] =
@@ -117,6 +150,9 @@ fn simulate(case: &Case, seed: u64) -> Report {
         .split_once("report: ")
         .and_then(|(_, rest)| serde_json::from_str::<Value>(rest.lines().next()?).ok())
     else {
+        if case.seconds_max.is_some() && output.status.success() {
+            return Report { trace, ..Report::default() };
+        }
         let failure = format!(
             "the simulation has failed\n{}",
             errors.lines().rfind(|line| *line != trace).unwrap_or_default()
@@ -134,7 +170,8 @@ fn simulate(case: &Case, seed: u64) -> Report {
         failure: text(&told["failure"]),
         events: told["events"].as_u64().unwrap() as usize,
         logs: text(&told["logs"]).unwrap(),
-        reached: told["reached"].as_array().unwrap().iter().filter_map(text).collect(),
+        reached: serde_json::from_value(told["reached"].clone()).unwrap(),
+        comparisons: told["comparisons"].as_u64().unwrap() as usize,
         transfers: last("transfers: ").split(' ').nth(1).map_or(0, |count| count.parse().unwrap()),
         trace,
     }
@@ -144,7 +181,8 @@ fn simulate(case: &Case, seed: u64) -> Report {
 #[ignore = "`simulate` runs it"]
 fn inside_the_simulator() {
     assert!(is_simulated(), "only the simulator can run this");
-    let Report { failure, events, logs, reached, .. } =
+    let Report { failure, events, logs, reached, comparisons, .. } =
         run(&std::io::read_to_string(std::io::stdin()).unwrap().parse().unwrap());
-    println!("report: {}", json!({"failure": failure, "events": events, "logs": logs, "reached": reached}));
+    let told = json!({"failure": failure, "events": events, "logs": logs, "reached": reached, "comparisons": comparisons});
+    println!("report: {told}");
 }

@@ -1,7 +1,6 @@
 //! The setups in which faults may lose writes and leave requests unanswered. Clients work all the time, and their history is
 //! judged in the end. Faults pile up until `Fault::Compare` ends them; then the nodes must recover by themselves.
 
-use crate::bank;
 use crate::case::{Case, Event, Fault, Setup};
 use crate::clients::Clients;
 use crate::copies::{self, Moment, assert_same, lasting};
@@ -11,10 +10,11 @@ use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
 use crate::route::{Command, Connection, Route, SLOTS, ask};
 use crate::run::World;
+use crate::{backups, bank};
 use haypile_tests::args;
 use haypile_tests::harness::{Server, Value};
 use haypile_tests::nodes::{caught_up, cluster, eventually};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub struct Service {
     moment: Option<Moment>,
     /// It is known where the archive has no gap.
     has_moment: bool,
+    /// By machine: how many milliseconds its clock is behind the latest time that it has shown.
+    set_back: BTreeMap<usize, i64>,
 }
 
 /// As `eventually`, and says why not.
@@ -104,6 +106,11 @@ impl World for Service {
                 self.clients.be_busy();
                 sleep(busy);
             }
+            Fault::Await(node, millis, ref message) => {
+                self.clients.be_busy();
+                crate::machines::order(&format!("await {} {millis} {message}", node + 1));
+            }
+            Fault::Rejoin => self.rejoin(),
             Fault::Kill(node) => self.trouble(node).end(),
             Fault::Stop(node) if self.trouble(node).alive() && self.stopping.insert(node) => {
                 self.nodes[node].signal("TERM")
@@ -142,6 +149,7 @@ impl World for Service {
                 };
                 let (url, words) =
                     (self.url.clone(), self.nodes.iter().enumerate().fold(words.clone(), named));
+                let words = words.replace("@backups", &backups::location(&self.nodes[0], "backups"));
                 self.meanwhile(move || drop(cluster::tool(&url, &words)));
             }
             Fault::Transfers if self.case.has("transactions") => self.await_transfers(),
@@ -154,6 +162,10 @@ impl World for Service {
     fn end(&mut self) {
         let moment = self.moment.take();
         self.has_moment = false;
+        // Only then is every key due again that has once been, so that it shows if one is never deleted.
+        for (machine, behind) in self.set_back.clone().into_iter().filter(|(_, behind)| *behind > 0) {
+            self.order(&format!("step {machine} {behind}"));
+        }
         self.repair();
         let mut history = self.clients.stop(Vec::new());
         self.compare();
@@ -168,6 +180,10 @@ impl World for Service {
         }
         self.clients.check(&history);
         self.compare_copies();
+        if self.case.has("backups") {
+            let route = self.clients.route().clone();
+            backups::check(&self.nodes[0], &self.url, &route);
+        }
         if self.case.has("archive") {
             copies::check_archive(&mut self.nodes[self.primary], moment);
         }
@@ -185,8 +201,10 @@ impl Service {
         let addresses: Vec<String> = nodes.iter().take(3).map(|node| node.address().to_string()).collect();
         let (url, first_port) = (format!("haypile://{}/shop", addresses.join(",")), nodes[0].port());
         let slots = format!("--default-slot-num={SLOTS}");
+        let archive = format!("--cluster-archive={}", backups::location(&nodes[0], "archive"));
         for (number, node) in nodes.iter_mut().enumerate() {
             let flags: &[&str] = match case.setup {
+                Setup::Cluster if case.has("backups") => &["--cluster", &url, &slots, &archive],
                 Setup::Sharding => &["--instance-mode=sharding", "--slot-forward=yes", &slots],
                 Setup::Cluster => &["--cluster", &url, &slots],
                 _ => &[],
@@ -233,6 +251,7 @@ impl Service {
             jobs,
             moment: None,
             has_moment: true,
+            set_back: BTreeMap::new(),
         }
     }
 
@@ -263,12 +282,14 @@ impl Service {
         if words.contains(&"power-cut") && cannot_lose_power {
             return;
         }
-        let machines = if ["cut", "reset"].contains(&words[0]) { &words[1..3] } else { &words[1..2] };
+        let machines = if ["cut", "hold", "reset"].contains(&words[0]) { &words[1..3] } else { &words[1..2] };
         let nodes: Vec<usize> =
             machines.iter().map(|machine| machine.parse::<usize>().unwrap() - 1).collect();
         self.troubles.note(&nodes);
         self.troubles.machines.order(text);
         if words[0] == "step" {
+            let behind = self.set_back.entry(nodes[0] + 1).or_default();
+            *behind = 0.max(*behind - words[2].parse::<i64>().unwrap());
             (self.moment, self.has_moment) = (None, false);
         }
     }
@@ -341,7 +362,13 @@ impl Service {
         match self.case.setup {
             Setup::Codis => {
                 let keys = self.clients.keys();
-                self.meanwhile(move || drop(move_keys(&keys, [addresses[0], addresses[1]])));
+                // The dashboard tries again after a failure.
+                self.meanwhile(move || {
+                    for _ in 0..5 {
+                        let Err(_) = move_keys(&keys, [addresses[0], addresses[1]]) else { break };
+                        sleep(Duration::from_millis(100));
+                    }
+                });
             }
             Setup::Sharding => self.meanwhile(move || {
                 let migrate = |slots: &str, to: usize| {
@@ -368,27 +395,47 @@ impl Service {
         }
     }
 
+    fn repair_machines(&mut self) {
+        self.troubles.repairs.push(Instant::now());
+        self.troubles.machines.repair([].into_iter());
+    }
+
+    /// After a promotion, has the other nodes follow the new primary from their next start on. Returns their addresses,
+    /// each with the command that tells it now.
+    fn demote_others(&mut self) -> Vec<(SocketAddr, String)> {
+        if self.primary == self.troubles.first_primary {
+            return Vec::new();
+        }
+        self.demotions.push((self.nodes[self.troubles.first_primary].port(), Instant::now()));
+        let port = self.nodes[self.primary].port();
+        let demote = |node: &mut Server| {
+            configure(node, Some(port));
+            (node.address(), format!("REPLICAOF 127.0.0.1 {port}"))
+        };
+        self.nodes.iter_mut().filter(|node| node.port() != port).map(demote).collect()
+    }
+
+    fn rejoin(&mut self) {
+        self.repair_machines();
+        for (address, command) in self.demote_others() {
+            self.meanwhile(move || drop(ask(address, &command)));
+        }
+        self.start_all();
+    }
+
     /// Does what an operator must, and no more.
     fn repair(&mut self) {
-        self.troubles.machines.repair([].into_iter());
+        self.repair_machines();
         for node in std::mem::take(&mut self.stopping) {
             eventually("a node stops", || !self.nodes[node].alive());
         }
         if let Some((one, other)) = self.swapped.take() {
             self.swap(one, other);
         }
-        let (port, is_split) = (self.nodes[self.primary].port(), self.primary != self.troubles.first_primary);
-        if is_split {
-            self.demotions.push((self.nodes[self.troubles.first_primary].port(), Instant::now()));
-        }
-        let others =
-            |primary: usize| (0..self.case.nodes.len()).filter(move |node| is_split && *node != primary);
-        others(self.primary).for_each(|node| configure(&mut self.nodes[node], Some(port)));
+        let demoted = self.demote_others();
         self.troubles.machines.repair(self.nodes.iter_mut());
-        for node in others(self.primary).filter(|_| self.case.setup == Setup::Replicas) {
-            recovers("a node follows", || {
-                ask(self.nodes[node].address(), &format!("REPLICAOF 127.0.0.1 {port}")).map(drop)
-            });
+        for (address, command) in demoted {
+            recovers("a node follows", || ask(address, &command).map(drop));
         }
         let until = Instant::now() + Duration::from_secs(150);
         while !self.jobs.iter().all(JoinHandle::is_finished) {
@@ -401,6 +448,10 @@ impl Service {
         }
     }
 
+    fn start_all(&mut self) {
+        (0..self.nodes.len()).for_each(|node| self.play(&[Event::Fault(Fault::Start(node))]));
+    }
+
     fn await_transfers(&mut self) {
         let (wanted, until) = (self.clients.transfers() + 3, Instant::now() + Duration::from_secs(60));
         while self.clients.transfers() < wanted {
@@ -409,7 +460,7 @@ impl Service {
                 "no money moves for a minute\n{}",
                 cluster::tool(&self.url, "status").0
             );
-            (0..self.nodes.len()).for_each(|node| self.play(&[Event::Fault(Fault::Start(node))]));
+            self.start_all();
             sleep(self.clients.be_busy());
         }
     }
@@ -450,10 +501,23 @@ impl Service {
         }
     }
 
+    /// Until the registry has as many voters as the nodes allow, which are all up and none of them drained.
+    fn await_voters(&self) {
+        recovers("the registry has its voters", || {
+            let status = cluster::tool(&self.url, "status").0;
+            let staying = self.nodes.len() - status.matches("it can be stopped").count();
+            let wanted = format!("for the registry, {} node", (staying - 1) / 2);
+            let is_so = status.contains(&wanted) && !status.contains("still votes");
+            if is_so { Ok(()) } else { Err(status) }
+        });
+    }
+
     fn compare(&mut self) {
-        let repaired = Instant::now();
         self.repair();
         self.await_recovery();
+        if self.case.has("voters") {
+            self.await_voters();
+        }
         if self.troubles.has_wiped && self.case.setup == Setup::Cluster {
             // WAIT counts a new copy before the map does.
             sleep(Duration::from_secs(10));
@@ -473,7 +537,6 @@ impl Service {
         self.episodes.push(self.troubles.episode(
             &self.case,
             if self.case.setup == Setup::Codis { self.troubles.first_primary } else { self.primary },
-            repaired,
         ));
         if self.case.setup == Setup::Codis {
             self.primary = 1 - self.primary;
@@ -483,6 +546,7 @@ impl Service {
             self.moment = Some(Moment::now(&self.nodes[self.primary]));
         }
         self.clients.route().generation += 1;
+        self.clients.change_habits();
         self.troubles = Troubles::new(self.primary);
         drop(held);
     }

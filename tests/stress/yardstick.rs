@@ -1,31 +1,83 @@
 //! Measures the search: how soon does it find the past faults that the patches in `yardstick/` put back?
 //!
-//! Seeds run with all faults that are not found yet. A fault counts as found when a case that has failed also fails with
-//! that fault alone, and passes without it.
+//! Seeds run with all faults that are not found yet. A case that fails is run again with fewer, to name the one that it needs.
 
 use crate::case::Case;
-use crate::plan::{Catalog, case_of};
-use crate::run::run;
-use crate::variables::{in_parallel, number, put_back};
+use crate::run::{Report, run};
+use crate::search::Search;
+use crate::variables::{in_parallel, number, put_back, variable};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Without the other faults a case takes another course, so it gets several chances.
-const SCHEDULES: u64 = 3;
+/// The index of the last fault that a failure needs, given that it comes with all of them. A fault that does nothing in a case
+/// leaves its course as it is, so a binary search finds that.
+fn last_needed(faults: &[String], mut fails: impl FnMut(&[String]) -> bool) -> usize {
+    (1..faults.len()).collect::<Vec<_>>().partition_point(|count| !fails(&faults[..*count]))
+}
 
-/// Halves the faults of a case that fails, until one is left.
-fn blame(case: Case) -> Option<Case> {
-    if case.put_back.len() == 1 {
-        return Some(case);
+/// The fault whose patch changes the file in which a node has panicked.
+fn suspect<'f>(faults: &'f [String], kind: &str) -> Option<&'f String> {
+    let file = kind.split_once("panicked at ")?.1.split(':').next()?;
+    let patch =
+        |fault: &String| haypile_tests::repository().join(format!("tests/stress/yardstick/{fault}.patch"));
+    faults.iter().find(|fault| std::fs::read_to_string(patch(fault)).is_ok_and(|text| text.contains(file)))
+}
+
+/// What makes a case fail.
+enum Blamed {
+    /// It fails without past faults.
+    Server,
+    /// It fails with this one alone.
+    Alone(String),
+    /// It needs this one, which is the `suspect`, or does nothing in the course without past faults. Others lead there.
+    Needed(String),
+    /// It needs all of these, and each changes the course, as by one more system call.
+    Several(Vec<String>),
+}
+
+/// `detours` gets the faults that have only changed the course.
+fn blame(case: &Case, kind: &str, detours: &mut Vec<String>) -> Blamed {
+    let mut reports: Vec<(Vec<String>, Report)> = Vec::new();
+    let mut with = |put_back: &[String]| {
+        let at = reports.iter().position(|(known, _)| known == put_back).unwrap_or_else(|| {
+            reports.push((put_back.into(), run(&Case { put_back: put_back.into(), ..case.clone() })));
+            reports.len() - 1
+        });
+        (reports[at].1.failure.is_some(), reports[at].1.course().to_owned())
+    };
+    let (fails, plain) = with(&[]);
+    if fails {
+        return Blamed::Server;
     }
-    let (first, second) = case.put_back.split_at(case.put_back.len() / 2);
-    let halves = (0..SCHEDULES).flat_map(|more| [(first, more), (second, more)]);
-    let mut cases = halves.map(|(half, more)| Case {
-        put_back: half.into(),
-        schedule: case.schedule.map(|seed| seed + more),
-        ..case.clone()
-    });
-    cases.find(|case| run(case).failure.is_some()).and_then(blame)
+    let suspect = suspect(&case.put_back, kind);
+    if let Some(fault) = suspect.filter(|fault| with(std::slice::from_ref(fault)).0) {
+        return Blamed::Alone(fault.clone());
+    }
+    let mut faults = &case.put_back[..];
+    loop {
+        let last = last_needed(faults, |first| with(&[first, detours].concat()).0);
+        match with(&faults[last..=last]) {
+            (true, _) => return Blamed::Alone(faults[last].clone()),
+            (false, course) if course == plain || suspect == Some(&faults[last]) => {
+                return Blamed::Needed(faults[last].clone());
+            }
+            _ => detours.push(faults[last].clone()),
+        }
+        faults = &faults[..last];
+        if faults.is_empty() || with(detours).0 {
+            break;
+        }
+    }
+    // A fault that is easy to find also fails alone with another schedule.
+    let fails_alone = |fault: &&String| {
+        let other = Case { schedule: case.schedule.map(|seed| seed + 1), ..case.clone() };
+        let fails = |put_back| run(&Case { put_back, ..other.clone() }).kind() == Some(kind);
+        fails(vec![(*fault).clone()]) && !fails(Vec::new())
+    };
+    detours
+        .iter()
+        .find(fails_alone)
+        .map_or(Blamed::Several(detours.clone()), |fault| Blamed::Alone(fault.clone()))
 }
 
 struct Progress {
@@ -39,46 +91,66 @@ struct Progress {
 #[test]
 #[ignore = "it needs a build with the patches"]
 fn past_faults() {
-    let (catalog, faults) = (Catalog::read(), put_back());
+    let (search, faults) = (Search::new(true), put_back());
     assert!(!faults.is_empty(), "HAYPILE_FAULT names no fault: run `make yardstick`");
     let lasts = Duration::from_secs(number("HAYPILE_SECONDS").unwrap_or(1200));
     let next_seed = number("HAYPILE_SEED").unwrap_or(1);
     let progress = Mutex::new(Progress { hidden: faults.clone(), next_seed, searched: Duration::ZERO });
-    let next_case = || {
+    let hidden = || progress.lock().unwrap().hidden.clone();
+    let next_seed = || {
         let mut progress = progress.lock().unwrap();
-        let (seed, put_back) = (progress.next_seed, progress.hidden.clone());
         progress.next_seed += 1;
-        let goes_on = progress.searched < lasts && !put_back.is_empty();
-        drop(progress);
-        goes_on.then(|| (seed, Case { put_back, ..case_of(seed, true, &catalog) }))
+        (progress.searched < lasts && !progress.hidden.is_empty()).then_some(progress.next_seed - 1)
     };
-    let try_case = |(seed, case): (u64, Case)| {
+    let try_seed = |seed: u64| {
         let began = Instant::now();
+        let case = Case { put_back: hidden(), ..search.case(seed) };
         let report = run(&case);
         progress.lock().unwrap().searched += began.elapsed();
-        let (Some(kind), seconds) = (report.kind(), progress.lock().unwrap().searched.as_secs()) else {
-            return;
-        };
-        let passes_without =
-            |case: &Case| run(&Case { put_back: Vec::new(), ..case.clone() }).failure.is_none();
-        if !passes_without(&case) {
-            return println!("seed {seed} ({:?}) fails without past faults, too: {kind}", case.setup);
+        let name = format!("seed {seed} ({:?})", case.setup);
+        if variable("HAYPILE_VERBOSE").is_some() {
+            println!("{name}: {:.1?}, {}", began.elapsed(), report.trace);
         }
-        let blamed =
-            blame(case.clone()).filter(|alone| alone.schedule == case.schedule || passes_without(alone));
-        let fault = blamed.as_ref().map_or("no single fault", |alone| &alone.put_back[0]);
-        println!("{fault}: after {seconds} s, with seed {seed} ({:?}): {kind}", case.setup);
-        progress.lock().unwrap().hidden.retain(|hidden| hidden != fault);
+        let (Some(kind), seconds) = (report.kind(), progress.lock().unwrap().searched.as_secs()) else {
+            return search.learn(case, report.reached);
+        };
+        let (file, blaming) = (report.save(&format!("yardstick-{seed}"), &case), Instant::now());
+        // Another CPU may have found its fault meanwhile.
+        let now = Case { put_back: hidden(), seconds_max: report.seconds(), ..case.clone() };
+        if now.put_back.len() < case.put_back.len() && run(&now).failure.is_none() {
+            return println!("{name} needs a fault that is found already: {kind}");
+        }
+        let mut detours = Vec::new();
+        let (found, said) = match blame(&now, kind, &mut detours) {
+            Blamed::Server => (None, format!("it fails without past faults too, see {}", file.display())),
+            Blamed::Several(faults) => (None, format!("all of {faults:?}")),
+            Blamed::Alone(fault) => (Some(fault.clone()), fault),
+            Blamed::Needed(fault) => (Some(fault.clone()), format!("{fault} beside others")),
+        };
+        println!("{said}: after {seconds} s, with {name}, named in {:.0?}: {kind}", blaming.elapsed());
+        let hidden = &mut progress.lock().unwrap().hidden;
+        hidden.retain(|fault| Some(fault) != found.as_ref());
+        // The next binary search need not get past them.
+        hidden.sort_by_key(|fault| !detours.contains(fault));
     };
-    in_parallel(true, || std::iter::from_fn(next_case).for_each(try_case));
-    let Progress { hidden, next_seed, .. } = progress.into_inner().unwrap();
+    in_parallel(true, || std::iter::from_fn(next_seed).for_each(try_seed));
+    let hidden = hidden();
     println!(
-        "{} of {} are found before seed {next_seed}; not found: {}",
+        "{} of {} are found; not found: {}",
         faults.len() - hidden.len(),
         faults.len(),
         hidden.join(",")
     );
     assert!(hidden.len() < faults.len(), "the search has found nothing");
+}
+
+#[test]
+fn the_last_fault_that_a_failure_needs_is_named() {
+    let all: Vec<String> = ('a'..='k').map(String::from).collect();
+    for needed in [&[0][..], &[10], &[2, 7]] {
+        let last = last_needed(&all, |faults| needed.iter().all(|at| faults.contains(&all[*at])));
+        assert_eq!(Some(&last), needed.last());
+    }
 }
 
 /// Who changes the code around a past fault must move its patch too.
@@ -87,7 +159,7 @@ fn the_patches_apply() {
     let files = std::fs::read_dir(haypile_tests::repository().join("tests/stress/yardstick")).unwrap();
     let patches: Vec<_> =
         files.map(|file| file.unwrap().path()).filter(|file| !file.ends_with("run")).collect();
-    assert!(patches.len() > 25);
+    assert!(patches.len() > 30);
     for file in patches {
         let mut patch = std::process::Command::new("patch");
         patch.args(["--dry-run", "--batch", "--fuzz=0", "--strip=1", "--input"]).arg(&file);

@@ -3,6 +3,7 @@
 //! It does not depend on the server's code, so an edit there rebuilds no test.
 
 pub mod certificates;
+pub mod clock;
 pub mod collections;
 pub mod damage;
 pub mod disks;
@@ -14,6 +15,7 @@ pub mod nodes;
 pub mod old;
 pub mod other_files;
 pub mod pair;
+pub mod preload;
 pub mod redis_data;
 pub mod scripts;
 

@@ -2,10 +2,11 @@
 
 use crate::args;
 use crate::generator::rules::{
-    Raw, Rule, Verdict, difference, entry_id_at, in_order, may_be_encoded, note_time_between, plus_zero,
+    CLOCK_TOLERANCE, Raw, Rule, Verdict, difference, entry_id_at, in_order, may_be_encoded, plus_zero,
 };
 use crate::generator::{OURS, Step, THEIRS};
 use crate::harness::{Client, Options, Server, Value};
+use std::time::{Duration, Instant};
 
 /// Number of connections to each server. With several, commands arrive at every core.
 pub const CONNECTIONS: usize = 4;
@@ -116,12 +117,21 @@ pub struct Pair {
     /// The server's reply to the last DUMP.
     our_payload: Vec<u8>,
     their_payload: Vec<u8>,
+    /// How far apart the servers may have run a command since they were last emptied: expiry times keep that
+    /// difference. A simulated network can take seconds for one pipeline.
+    clock_tolerance: Duration,
 }
 
 impl Pair {
     pub fn of(ours: Server, redis: Options) -> Pair {
         let (ours, theirs) = (Side::of(ours), Side::of(Server::start(redis)));
-        Pair { ours, theirs, our_payload: Vec::new(), their_payload: Vec::new() }
+        Pair {
+            ours,
+            theirs,
+            our_payload: Vec::new(),
+            their_payload: Vec::new(),
+            clock_tolerance: CLOCK_TOLERANCE,
+        }
     }
 
     pub fn reset(&mut self) {
@@ -129,6 +139,7 @@ impl Pair {
         self.theirs.reset();
         self.our_payload.clear();
         self.their_payload.clear();
+        self.clock_tolerance = CLOCK_TOLERANCE;
     }
 
     fn call(&mut self, step: &Step) -> (Raw, Raw) {
@@ -164,7 +175,7 @@ impl Pair {
             Rule::Picked => self.picked(step, &ours, &theirs),
             Rule::Popped => self.popped(step, &ours, &theirs),
             Rule::Payload => self.payloads(&ours, &theirs),
-            _ => match rule.judge(&ours, &theirs) {
+            _ => match rule.judge(&ours, &theirs, self.clock_tolerance) {
                 Verdict::Same => true,
                 Verdict::Differs => false,
                 Verdict::SameInTable => self.in_table(step),
@@ -328,15 +339,15 @@ impl Pair {
 
     /// Sends all steps in one pipeline, and compares the replies one by one.
     pub fn pipeline(&mut self, steps: &[Step]) -> Option<(usize, String)> {
-        let (connection, began) = (steps[0].connection, std::time::Instant::now());
+        let (connection, began) = (steps[0].connection, Instant::now());
         let frames = || steps.iter().map(|step| step.args.as_slice());
         self.ours.clients[connection].send_all(frames()).expect("the server reads");
         self.theirs.clients[connection].send_all(frames()).expect("the server reads");
         let mut first = None;
         for (at, step) in steps.iter().enumerate() {
             let (ours, theirs) = (self.ours.reply(connection), self.theirs.reply(connection));
-            note_time_between(began.elapsed());
-            let differs = compare(step, &ours, &theirs).map(|text| (at, text));
+            self.clock_tolerance = self.clock_tolerance.max(began.elapsed() + Duration::from_secs(1));
+            let differs = compare_within(step, &ours, &theirs, self.clock_tolerance).map(|text| (at, text));
             first = first.or(differs);
         }
         first
@@ -345,6 +356,10 @@ impl Pair {
 
 /// Compares replies for which no further commands are needed.
 pub fn compare(step: &Step, ours: &Raw, theirs: &Raw) -> Option<String> {
-    let differs = Rule::of(&step.args).judge(ours, theirs) == Verdict::Differs;
+    compare_within(step, ours, theirs, CLOCK_TOLERANCE)
+}
+
+fn compare_within(step: &Step, ours: &Raw, theirs: &Raw, clock_tolerance: Duration) -> Option<String> {
+    let differs = Rule::of(&step.args).judge(ours, theirs, clock_tolerance) == Verdict::Differs;
     differs.then(|| difference(ours, theirs))
 }

@@ -283,3 +283,46 @@ fn the_comparison_with_kvrocks_runs_every_load_and_is_published() {
     assert!(chart.contains("a &lt; b"), "{chart}");
     assert_eq!(chart.matches("<rect x=").count(), 18 + 6);
 }
+
+#[test]
+fn latency_at_fixed_rates_is_drawn_without_the_runs_that_failed() {
+    let dir = TempDir::new().expect("there is room");
+    let at = |name: &str| dir.path().join(name);
+    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
+    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
+    let mut scenario = Command::new("python3");
+    scenario.current_dir(dir.path()).arg(haypile_tests::repository().join("bench-harness/run.py"));
+    scenario.args(["latency", "--haypile"]).arg(haypile_binary());
+    scenario.args(
+        "--kvrocks ./kvrocks --scale 0.0005 --rounds 1 --seconds 0.5 --rates 400,100 --svg l.svg".split(' '),
+    );
+    run(scenario);
+    let mut figures = json(&at("l.json"));
+    let tests = &mut figures["comparison"]["tests"];
+    for (test, due) in [(0, 200), (1, 50)] {
+        let sent = |side: usize| tests[test]["sides"][side]["turns"][0]["outcome"]["operations"].as_u64();
+        assert!((0..3).filter_map(sent).max().is_some_and(|most| most.abs_diff(due) < due / 4), "{tests}");
+    }
+    let read = |name: &str| std::fs::read_to_string(at(name)).expect("it was written");
+    let whole = read("l.svg");
+    for text in ["p50 by rate", "p99 by rate", "p99 by second at 400/s", "Kvrocks", "Redis"] {
+        assert!(whole.contains(text), "{text}");
+    }
+
+    tests[1]["sides"][2]["turns"][0]["outcome"]["unanswered"] = 1.into();
+    std::fs::write(at("l.json"), figures.to_string()).expect("there is room");
+    let report = |name: &str| {
+        let mut command = Command::new(haypile_binary());
+        command
+            .args(["bench", "report"])
+            .args([at("l.json"), at(name)])
+            .status()
+            .expect("it starts")
+            .success()
+    };
+    assert!(report("l.svg") && read("l.svg").contains("Redis, failed at 100/s"));
+    let dots = |svg: &str| svg.matches("<circle").count();
+    assert_eq!(dots(&read("l.svg")), dots(&whole) - 2);
+    std::fs::write(at("logo.svg"), "<svg/>").expect("there is room");
+    assert!(!report("logo.svg") && read("logo.svg") == "<svg/>");
+}

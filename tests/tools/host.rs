@@ -2,6 +2,7 @@
 //! wants to know how far the server is.
 
 use haypile_tests::args;
+use haypile_tests::clock::Clock;
 use haypile_tests::harness::{Client, Value, free_address, haypile_binary, prepared};
 use std::fs;
 use std::net::SocketAddr;
@@ -293,38 +294,18 @@ fn a_file_of_redis_without_a_password_opens_the_data_to_this_machine_only() {
     }
 }
 
-/// A library that lets a process see the wall clock an hour ahead while a file exists.
-const SET_CLOCK: &str = r#"
-    #include <stdlib.h>
-    #include <sys/syscall.h>
-    #include <time.h>
-    #include <unistd.h>
-    int clock_gettime(clockid_t clock, struct timespec *time) {
-        int result = syscall(SYS_clock_gettime, clock, time);
-        if (clock == CLOCK_REALTIME && access(getenv("AHEAD"), F_OK) == 0) time->tv_sec += 3600;
-        return result;
-    }
-"#;
-
 #[test]
 fn a_clock_that_is_set_ahead_changes_no_interval() {
-    let dir = TempDir::new().expect("the temporary directory is writable");
-    let (source, library, ahead) =
-        (dir.path().join("clock.c"), dir.path().join("clock.so"), dir.path().join("ahead"));
-    fs::write(&source, SET_CLOCK).expect("it can be written");
-    let plain = |path: &Path| path.to_str().expect("a plain path").to_owned();
-    if !works("cc", &["-shared", "-fPIC", "-o", &plain(&library), &plain(&source)]) {
-        return;
-    }
-    let mut server = Started::new(&[], &["--cores", "1", "--timeout", "60"], |command| {
-        command.env("LD_PRELOAD", &library).env("AHEAD", &ahead);
-    });
+    let clock = Clock::ahead_by(0);
+    let under = clock.under();
+    let under: Vec<&str> = under.iter().map(String::as_str).collect();
+    let mut server = Started::new(&under, &["--cores", "1", "--timeout", "60"], |_| {});
     let (mut idle, mut client) = (server.client(), server.client());
     let seconds =
         |reply: &Value| reply.items()[0].bytes().map(|text| String::from_utf8_lossy(text).into_owned());
     let before: u64 = seconds(&client.ask("TIME")).and_then(|text| text.parse().ok()).expect("a number");
     assert_eq!(idle.ask("PING"), Value::Simple("PONG".into()));
-    fs::write(&ahead, "").expect("it can be written");
+    clock.set_ahead(3600);
     // The server looks for idle clients every second.
     sleep(Duration::from_millis(2_500));
     let after: u64 = seconds(&client.ask("TIME")).and_then(|text| text.parse().ok()).expect("a number");

@@ -1,5 +1,5 @@
 //! Rules for the source code that neither the compiler nor clippy checks: which crate may depend on which, how long
-//! files are, and that files use each other one way.
+//! files are, that files use each other one way, that the protocols check themselves, and that new items are private.
 
 mod imports;
 mod source;
@@ -8,6 +8,7 @@ use haypile_tests::repository;
 use imports::Imports;
 use serde_json::Value;
 use source::Source;
+use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The folders of `src`. A crate may depend only on those before it.
@@ -44,6 +45,21 @@ const IMPL_FILES_MAX: usize = 3;
 /// Structs that are spread over more files, with the most that each may have. This list only becomes shorter.
 const SPREAD: [(&str, usize); 2] =
     [("frontend::conn::core::Core", 7), ("replication::protocol::primary::Primary", 4)];
+
+/// The folders with protocols: a crate, and the name of a module at any depth in it. A wrong state there may take long
+/// to reach a client, so the simulator needs assertions to see it.
+const PROTOCOLS: [(&str, &str); 4] = [
+    ("replication", "protocol"),
+    ("frontend", "distributed"),
+    ("control", "control"),
+    ("cluster", "cluster"),
+];
+
+const ASSERTIONS_IN_1000_LINES_MIN: usize = 5;
+
+/// How many public items no other crate names. Those that were released must stay public, but a new one is `pub(crate)`
+/// until another crate needs it. This number only falls.
+const NEEDLESSLY_PUBLIC_MAX: usize = 560;
 
 fn layer(package: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| *layer == package.strip_prefix("haypile-").unwrap_or(package))
@@ -119,6 +135,26 @@ fn spread_structs(sources: &[Source]) -> Vec<String> {
         .collect()
 }
 
+/// The items that are `pub` in a public module, and whose name occurs in no other crate.
+fn needlessly_public(sources: &[Source]) -> Vec<String> {
+    let is_exported = |module: &[String]| {
+        let (name, parent) = module.split_last().expect("it is in a crate");
+        sources.iter().any(|of| of.module == parent && of.text.contains(&format!("pub mod {name};")))
+    };
+    let mut found = Vec::new();
+    for layer in LAYERS {
+        let (own, others): (Vec<_>, Vec<_>) = sources.iter().partition(|source| source.module[0] == layer);
+        let named: BTreeSet<&str> = others.iter().flat_map(|source| source::words(&source.text)).collect();
+        for source in own {
+            if (2..=source.module.len()).all(|depth| is_exported(&source.module[..depth])) {
+                let unnamed = source.public_items().filter(|name| !named.contains(name));
+                found.extend(unnamed.map(|name| format!("{}: {name}", source.path)));
+            }
+        }
+    }
+    found
+}
+
 type Rule = fn(&[Source]) -> Vec<String>;
 
 #[track_caller]
@@ -167,6 +203,32 @@ fn no_struct_is_spread_over_many_files() {
     check_sources(spread_structs);
 }
 
+#[test]
+fn new_items_are_private_unless_another_crate_needs_them() {
+    let found = needlessly_public(&LAYERS.into_iter().flat_map(Source::read_crate).collect::<Vec<_>>());
+    let (count, all) = (found.len(), found.join("\n"));
+    assert!(
+        count <= NEEDLESSLY_PUBLIC_MAX,
+        "{all}\nno other crate names these {count}: make the new ones `pub(crate)`"
+    );
+}
+
+#[test]
+fn protocols_check_themselves() {
+    let has_too_few = |(layer, module): &(&str, &str)| {
+        let mut sources = Source::read_crate(layer);
+        sources.retain(|source| source.module.iter().any(|name| name == module));
+        let counts = sources.iter().map(Source::shipped_assertions_and_lines);
+        let (assertions, lines) = counts.fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1));
+        assert!(lines > 0, "src/{layer} has no module {module}");
+        let density = 1000.0 * assertions as f64 / lines as f64;
+        println!("{module}: {assertions} assertions in {lines} lines, {density:.1} in 1,000");
+        1000 * assertions < ASSERTIONS_IN_1000_LINES_MIN * lines
+    };
+    let found: Vec<_> = PROTOCOLS.into_iter().filter(has_too_few).collect();
+    assert!(found.is_empty(), "these have too few assertions: {found:?}");
+}
+
 /// What a rule finds in these files, which are given by their paths in the crate `io`.
 fn found(rule: Rule, files: &[(&str, &str)]) -> Vec<String> {
     rule(&files.iter().map(|(path, text)| Source::new(&format!("io/{path}"), text)).collect::<Vec<_>>())
@@ -205,6 +267,17 @@ fn an_undeclared_file_is_seen() {
 }
 
 #[test]
+fn a_needlessly_public_item_is_seen() {
+    let sources = [
+        ("io/lib.rs", "pub mod a; mod b;"),
+        ("io/a.rs", "pub fn used() {}\npub(crate) fn own() {}\npub const fn idle() {}\npub field: u8,"),
+        ("io/b.rs", "pub fn unreachable() {}"),
+        ("engine/lib.rs", "use haypile_io::a::used;"),
+    ];
+    assert_eq!(needlessly_public(&sources.map(|(path, text)| Source::new(path, text))), ["io/a.rs: idle"]);
+}
+
+#[test]
 fn a_circle_is_seen() {
     let circles = |text| found(file_circles, &[("a/b.rs", "use super::c::X;"), ("a/c.rs", text)]);
     assert_eq!(circles("use crate::a::{d, b::{self, Y}};"), ["io::a::b io::a::c"]);
@@ -212,6 +285,21 @@ fn a_circle_is_seen() {
     assert!(circles("fn f() {}").is_empty());
     // What is inside a module may use it.
     assert!(found(file_circles, &[("a.rs", "mod b; use b::X;"), ("a/b.rs", "use super::Y;")]).is_empty());
+}
+
+#[test]
+fn a_circle_through_a_part_of_a_module_is_seen() {
+    let files = [("a.rs", "mod b; use b::X;"), ("a/b.rs", "use crate::c::Y;"), ("c.rs", "use crate::a::Z;")];
+    assert_eq!(found(file_circles, &files), ["io::a io::a::b io::c"]);
+}
+
+#[test]
+fn only_shipped_assertions_count() {
+    let text = "// assert!(a)\nfn f() { invariant!(agreed != 1); debug_assert!(b); }\n\
+        #[cfg(test)]\nmod tests {\nassert!(c);\n}";
+    let counts =
+        ["io/a.rs", "io/tests/a.rs"].map(|path| Source::new(path, text).shipped_assertions_and_lines());
+    assert_eq!(counts, [(1, 2), (0, 0)]);
 }
 
 #[test]

@@ -211,6 +211,7 @@ sessions! {
     backups: "docs/backups.md",
     bench_harness: "bench-harness/README.md",
     bloom: "docs/bloom.md",
+    cluster_backups: "docs/cluster-backups.md",
     change_capture: "docs/change-capture.md",
     cluster: "docs/cluster.md",
     cluster_applications: "docs/cluster-applications.md",

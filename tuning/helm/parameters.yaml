@@ -34,6 +34,7 @@ userpass: {kind: secret}
 userblacklist: {kind: text}
 protected_mode: {kind: switch}
 maxclients: {kind: integer, min: "1", max: "4294967295"}
+client_limits: {kind: text}
 timeout_s: {kind: integer, min: "0", max: "2147483647"}
 tcp_keepalive_s: {kind: integer, min: "0", max: "2147483647"}
 proto_max_bulk_len: {kind: bytes, min: "1048576", max: "9223372036854775807"}
@@ -73,6 +74,13 @@ archive_seconds: {kind: integer, min: "1", max: "86400"}
 archive_base_hours: {kind: integer, min: "1", max: "8760"}
 archive_days: {kind: integer, min: "0", max: "40000"}
 archive_backlog_bytes: {kind: bytes, min: "1048576", max: "9223372036854775807"}
+cluster_archive: {kind: text}
+cluster_archive_seconds: {kind: integer, min: "1", max: "3600"}
+cluster_archive_days: {kind: integer, min: "0", max: "40000"}
+cluster_backup: {kind: text}
+cluster_backup_seconds: {kind: integer, min: "1", max: "2147483647"}
+cluster_backup_keep: {kind: integer, min: "0", max: "2147483647"}
+cluster_backup_pause_ms: {kind: integer, min: "1", max: "1000"}
 databases: {kind: integer, min: "1", max: "16384"}
 instance_mode: {kind: choice, words: ["classic", "sharding"]}
 slot_hash: {kind: choice, words: ["crc32", "crc16"]}
@@ -81,6 +89,7 @@ cluster: {kind: text}
 cluster_copies: {kind: integer, min: "1", max: "5"}
 cluster_consistency: {kind: choice, words: ["async", "majority"]}
 cluster_layout: {kind: choice, words: ["spread", "single"]}
+cluster_config: {kind: switch}
 cluster_replace_seconds: {kind: integer, min: "0", max: "2147483647"}
 cluster_stop_wait_seconds: {kind: integer, min: "0", max: "2147483647"}
 cluster_rebalance: {kind: choice, words: ["auto", "yes", "no"]}

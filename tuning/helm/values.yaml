@@ -1,6 +1,6 @@
 # docs/kubernetes.md says how to install and operate the chart.
 
-# The image that tuning/Containerfile builds. No public registry has it, so push it to your own.
+# The image of a release, or of tuning/Containerfile. No public registry has it, so push it to your own.
 image:
   repository: haypile
   # Empty means the chart's appVersion. Quote a tag that looks like a number.
@@ -9,9 +9,9 @@ image:
   # The names of Secrets for the registry of images.
   pullSecrets: []
 
-# The number of nodes. Drain a node before you lower it.
+# The number of nodes. When you lower it, `helm upgrade` first drains the nodes that go.
 replicas: 3
-# The first pods keep the cluster's registry. Choose their number before you install.
+# The first pods form the cluster, and are the way in for the others. Choose their number before you install.
 registryNodes: 3
 
 # The Secret with the password of clients and nodes. You create it. An empty name means that of the Service.
@@ -31,6 +31,9 @@ config:
   cores: 1
   cluster_copies: 3
   cluster_consistency: async
+
+# The Secret with the variables for S3, such as AWS_ACCESS_KEY_ID, for config.cluster_backup and config.cluster_archive.
+s3SecretName: ""
 
 storage:
   size: 10Gi

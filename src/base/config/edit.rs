@@ -3,8 +3,7 @@
 use super::inert::{ACCEPTED, FIXED, InertParam};
 use super::param::{Change, PARAMS, Param};
 use super::value::Kind;
-use super::{Config, Format, apply_file, file, foreign, role, toml_file};
-use crate::disk_budget::DiskBudget;
+use super::{Config, Format, apply_file, file, foreign, role, shared, toml_file};
 use crate::error::ClientError;
 use crate::resp::glob;
 use crate::util::atomic_file;
@@ -32,7 +31,7 @@ pub fn is_secret(name: &str) -> bool {
     Param::by_wire_name(name).is_some_and(|(param, _)| param.is_secret())
 }
 
-/// Sets all pairs of name and value, or none. Returns the keys of the parameters that they name.
+/// Sets all pairs of name and value, or none. Returns the keys of the parameters that they name or change.
 pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static str>, ClientError> {
     let mut chosen: Vec<(&'static Param, &'static str, &[u8])> =
         Vec::with_capacity(pairs.len().min(PARAMS.len()));
@@ -68,24 +67,30 @@ pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static
         }
         chosen.push((param, known, value));
     }
+    // It decides whether the others may be set.
+    chosen.sort_by_key(|(param, ..)| param.key != "cluster_config");
     for (param, known, value) in &chosen {
+        let before = param.show(&next);
         let text = str::from_utf8(value).map_err(|_| failed(known, "argument must be UTF-8 text"))?;
         param.assign(&mut next, text).map_err(|why| failed(known, &why))?;
-        next.computed.retain(|key| *key != param.key);
+        if param.key == "cluster_config" {
+            // `haypile cluster status` reports what the node refuses.
+            shared::take(&mut next, &config.cluster_values);
+        } else if !next.overridden.contains_key(param.key) {
+            next.computed.retain(|key| *key != param.key);
+        } else if param.show(&next) != before {
+            return Err(failed(known, "it is set for the whole cluster: use `haypile cluster config`"));
+        }
     }
-    if next.maxclients > next.clients_max {
-        let why = "The operating system is not able to handle the specified number of clients, try with";
-        return Err(failed("maxclients", &format!("{why} {}", next.clients_max)));
+    if let Some(name) = super::locations::changed(config, &next) {
+        return Err(failed(name, "can't set protected config: use `haypile cluster config`"));
     }
-    if next.consensus_level < next.consensus_level_min() {
-        let why =
-            format!("the cluster's consistency is majority, which needs {}", next.consensus_level_min());
-        return Err(failed("consensus-level", &why));
-    }
-    DiskBudget::check(next.max_disk_bytes, next.open_shards).map_err(|why| failed("max-disk-bytes", &why))?;
-    next.check_cluster_clients().map_err(|why| failed("slot-redirect", &why))?;
+    shared::check_live(&next).map_err(|(name, why)| failed(name, &why))?;
+    let is_switched = |key: &&str| config.overridden.contains_key(key) != next.overridden.contains_key(key);
+    let switched = PARAMS.iter().map(|param| param.key).filter(is_switched);
+    let keys = chosen.iter().map(|(param, ..)| param.key).chain(switched).collect();
     *config = next;
-    Ok(chosen.iter().map(|(param, ..)| param.key).collect())
+    Ok(keys)
 }
 
 fn unknown(name: &str) -> ClientError {

@@ -79,10 +79,11 @@ impl Param {
     }
 
     /// Whether CONFIG REWRITE writes this parameter into a file that currently yields `before`. Computed
-    /// values are never written.
+    /// values and those of the cluster are never written.
     pub fn is_rewritten(&self, before: &Config, now: &Config) -> bool {
         matches!(self.change, Change::Live | Change::ByCommand)
             && !now.computed.contains(&self.key)
+            && !now.overridden.contains_key(self.key)
             && self.show(before) != self.show(now)
     }
 
@@ -228,6 +229,8 @@ pub static PARAMS: &[Param] = &[
          default is on."),
     row!(Clients, maxclients, "maxclients", ["maxclients"], Live, integer(1, u32::MAX as i64),
         "The maximum number of simultaneous client connections."),
+    row!(Clients, client_limits, "client-limits", [], Live, Kind::Text,
+        "Limits for tables and users, such as \"table 1 ops=1000 bytes=10mb; user ann connections=50\"."),
     row!(Clients, timeout_s, "timeout", ["timeout"], Live, integer(0, INT_MAX),
         "Close a connection after it has been idle for this many seconds. 0 means never."),
     row!(Clients, tcp_keepalive_s, "tcp-keepalive", ["tcp-keepalive"], Live, integer(0, INT_MAX),
@@ -343,6 +346,22 @@ pub static PARAMS: &[Param] = &[
         Kind::Bytes { min: MIB, max: i64::MAX },
         "How many bytes of log may queue up while the archive is unreachable. Beyond that, archiving \
          resumes with a new base backup."),
+    row!(Storage, cluster_archive, "cluster-archive", [], Live, Kind::Text,
+        "Where to archive the whole cluster for point-in-time restores: s3://BUCKET/PREFIX, or the absolute path of a \
+         directory that all nodes see. Empty turns that off. `haypile cluster config` changes it, CONFIG SET not."),
+    row!(Storage, cluster_archive_seconds, "cluster-archive-seconds", [], Live, integer(1, 3600),
+        "How often new records are sent to the cluster's archive, in seconds."),
+    row!(Storage, cluster_archive_days, "cluster-archive-days", [], Live, integer(0, 40_000),
+        "How many days back the cluster's archive reaches. 0 means forever."),
+    row!(Storage, cluster_backup, "cluster-backup", [], Live, Kind::Text,
+        "Where the cluster stores scheduled backups of itself, given like `cluster-archive`. Empty turns them off."),
+    row!(Storage, cluster_backup_seconds, "cluster-backup-seconds", [], Live, integer(1, INT_MAX),
+        "The time between two scheduled backups, in seconds."),
+    row!(Storage, cluster_backup_keep, "cluster-backup-keep", [], Live, integer(0, INT_MAX),
+        "Each scheduled backup removes all but so many of the newest backups in its location. 0 keeps all."),
+    row!(Storage, cluster_backup_pause_ms, "cluster-backup-pause-ms", [], Live, integer(1, 1000),
+        "The longest that writes wait while a backup or the archive of the cluster fixes a moment on all nodes. If \
+         that takes longer, it is tried again."),
     row!(Tables, databases, "databases", ["databases"], AtStart, integer(1, 16384),
         "The number of databases in classic mode."),
     row!(Tables, instance_mode, "instance-mode", ["instance-mode"], AtStart,
@@ -356,18 +375,20 @@ pub static PARAMS: &[Param] = &[
         "The number of slots in a table with crc32. It is fixed when the data directory is created."),
     row!(Tables, cluster, "cluster", [], AtStart, Kind::Text,
         "The registry and name of the cluster to join. Use haypile://HOST:9221,HOST:9221,HOST:9221/shop \
-         with the nodes that store the registry, etcd://HOST:2379/shop for etcd (etcds:// with TLS), or \
+         with the first nodes or any that run, etcd://HOST:2379/shop for etcd (etcds:// with TLS), or \
          file:///DIRECTORY/shop on a single machine. Empty means no cluster."),
     row!(Tables, cluster_copies, "cluster-copies", [], AtStart, integer(1, 5),
         "The number of copies of each slot in a new cluster, including the primary. The cluster starts once \
-         it has this many nodes, or one more for 2 and 4."),
+         it has this many nodes, or one more for 2 and 4. `haypile cluster table set 0` overrides it later."),
     row!(Tables, cluster_consistency, "cluster-consistency", [], AtStart, Kind::Choice(Consistency::WORDS),
         "When a write is acknowledged: once its primary has it with async, or once most copies have it with \
-         majority."),
+         majority. `haypile cluster table set 0` overrides it later."),
     row!(Tables, cluster_layout, "cluster-layout", [], AtStart, Kind::Choice(Layout::WORDS),
         "The layout of the first database of a new cluster. With spread, its slots are spread over all nodes. \
          With single, they have one primary, so no transaction or script involves other nodes. \
          `haypile cluster table set 0 --layout` changes it later."),
+    row!(Tables, cluster_config, "cluster-config", [], Live, Kind::Switch,
+        "Take the parameters of `haypile cluster config set`. Turn it off only to undo one that locks you out."),
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
         "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \
          nodes. 0 means never."),
@@ -519,6 +540,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     userblacklist: String::new(),
     protected_mode: false,
     maxclients: 10_000,
+    client_limits: Default::default(),
     timeout_s: 0,
     tcp_keepalive_s: 300,
     proto_max_bulk_len: limits::VALUE_MAX_BYTES,
@@ -560,12 +582,20 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     archive_base_hours: 24,
     archive_days: 30,
     archive_backlog_bytes: 8 << 30,
+    cluster_archive: String::new(),
+    cluster_archive_seconds: 60,
+    cluster_archive_days: 30,
+    cluster_backup: String::new(),
+    cluster_backup_seconds: 86_400,
+    cluster_backup_keep: 7,
+    cluster_backup_pause_ms: 80,
     databases: 16,
     instance_mode: InstanceMode::Classic,
     cluster: String::new(),
     cluster_copies: 3,
     cluster_consistency: Consistency::Async,
     cluster_layout: Layout::Spread,
+    cluster_config: true,
     cluster_replace_seconds: 600,
     cluster_stop_wait_seconds: 0,
     cluster_rebalance: Rebalance::Auto,
@@ -611,6 +641,8 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     clients_max: u32::MAX,
     open_shards: 0,
     computed: Vec::new(),
+    overridden: Default::default(),
+    cluster_values: Default::default(),
     configured_role: None,
 });
 
@@ -621,60 +653,4 @@ impl Default for Config {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::inert::{ACCEPTED, FIXED};
-    use std::collections::HashSet;
-
-    #[test]
-    fn no_name_means_two_things() {
-        let mut seen = HashSet::new();
-        for param in PARAMS {
-            assert!(seen.insert(param.key.to_owned()), "{}", param.key);
-            assert!(!param.doc.is_empty());
-        }
-        let mut seen: HashSet<&str> = FIXED.iter().map(|(name, _)| *name).collect();
-        assert_eq!(seen.len(), FIXED.len());
-        assert!(ACCEPTED.iter().flat_map(|taken| taken.names).all(|name| seen.insert(name)));
-        for name in PARAMS.iter().flat_map(|param| param.wire_names()) {
-            assert!(seen.insert(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn every_field_takes_its_default_and_both_ends_of_its_range() {
-        for param in PARAMS {
-            let mut config = Config::default();
-            let default = param.show(&config);
-            param.assign(&mut config, &default).unwrap_or_else(|e| panic!("{}: {e}", param.key));
-            assert_eq!(config, Config::default(), "{}", param.key);
-            match param.kind {
-                Kind::Integer { min, max } | Kind::Bytes { min, max } => {
-                    for end in [min, max] {
-                        param.assign(&mut config, &end.to_string()).expect("an end of the range");
-                        assert_eq!(param.show(&config), end.to_string(), "{}", param.key);
-                    }
-                    assert!(
-                        param.assign(&mut config, &min.saturating_sub(1).to_string()).is_err()
-                            || min == i64::MIN
-                    );
-                }
-                Kind::Choice(words) => {
-                    for word in words {
-                        param.assign(&mut config, &word.to_uppercase()).expect("a word of the list");
-                        assert_eq!(param.show(&config), *word);
-                    }
-                    assert!(param.assign(&mut config, "nonsense").is_err());
-                }
-                Kind::Switch => {
-                    for (text, shown) in [("on", "yes"), ("no", "no"), ("TRUE", "yes"), ("off", "no")] {
-                        param.assign(&mut config, text).expect("a switch's word");
-                        assert_eq!(param.show(&config), shown);
-                    }
-                    assert!(param.assign(&mut config, "2").is_err());
-                }
-                Kind::Text | Kind::Lines => {}
-            }
-        }
-    }
-}
+mod tests;

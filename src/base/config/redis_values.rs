@@ -5,6 +5,7 @@ use super::param::Param;
 use super::value::Kind;
 use crate::keyevent::Classes;
 use crate::resp::glob;
+use crate::util::files::if_there;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -48,10 +49,8 @@ pub fn included(name: &Path, dir: &Path) -> io::Result<Vec<PathBuf>> {
     if has_wildcards(parent.as_os_str().as_bytes()) {
         return Err(io::Error::other("only the last part of the name may have wildcards"));
     }
-    let entries = match fs::read_dir(located(&parent, dir)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?.collect::<io::Result<Vec<_>>>()?,
-    };
+    let entries = if_there(fs::read_dir(located(&parent, dir)))?.into_iter().flatten();
+    let entries = entries.collect::<io::Result<Vec<_>>>()?;
     let pattern = name.file_name().unwrap_or_default().as_bytes();
     // As in a shell, a wildcard does not stand for the dot of a hidden file.
     let fits = |file: &[u8]| glob::matches(pattern, file, false) && (file[0] != b'.' || pattern[0] == b'.');

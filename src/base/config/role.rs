@@ -4,12 +4,13 @@
 //! the `replicaof` that was configured when the command ran, and counts for as long as that stays the same.
 
 use super::{Config, InstanceMode};
-use crate::util::{atomic_file, versioned};
+use crate::util::files::sync_dir;
+use crate::util::{atomic_file, locked, versioned};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::fs;
+use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 const NAME: &str = "role";
 const FORMAT: u32 = 1;
@@ -63,11 +64,7 @@ fn failed(config: &Config, why: impl std::fmt::Display) -> String {
 }
 
 fn read(config: &Config) -> Result<Option<RoleFile>, String> {
-    match fs::read_to_string(path(config)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(config, error)),
-        Ok(text) => versioned::from_toml(&text, FORMAT).map(Some).map_err(|why| failed(config, why)),
-    }
+    versioned::read_toml(&path(config), FORMAT)
 }
 
 fn write(config: &Config, configured: &Configured, replicaof: String) -> Result<(), String> {
@@ -78,7 +75,7 @@ fn write(config: &Config, configured: &Configured, replicaof: String) -> Result<
 
 fn remove(config: &Config) -> io::Result<()> {
     fs::remove_file(path(config))?;
-    File::open(&config.data_dir)?.sync_all()
+    sync_dir(&config.data_dir)
 }
 
 /// At a start: gives `replicaof` the stored role, unless the operator has changed that parameter since.
@@ -106,7 +103,7 @@ pub fn recall(config: &mut Config) -> Result<(), String> {
 /// Stores the host and port of the node's primary, or that it has none. Waits for the disk.
 pub fn store(config: &Config, primary: Option<(&str, u16)>) -> Result<(), String> {
     let Some(configured) = &config.configured_role else { return Ok(()) };
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = locked(&TURN);
     // No host has white space in its name, but REPLICAOF takes any word.
     let text = |(host, port): (&str, u16)| format!("{} {port}", host.replace([' ', '\t'], "?"));
     write(config, configured, primary.map(text).unwrap_or_default())
@@ -115,6 +112,6 @@ pub fn store(config: &Config, primary: Option<(&str, u16)>) -> Result<(), String
 /// After CONFIG REWRITE, whose change of the file is not the operator's. Waits for the disk.
 pub(super) fn note_rewritten(config: &Config) -> Result<(), String> {
     let Some(configured) = &config.configured_role else { return Ok(()) };
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = locked(&TURN);
     read(config)?.map_or(Ok(()), |stored| write(config, configured, stored.replicaof))
 }

@@ -6,8 +6,9 @@
 use super::{Config, Fsync};
 use crate::limits::UNSYNCED_BOOTS_MAX;
 use crate::util::atomic_file;
+use crate::util::files::if_there;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 
 const NAME: &str = "unsynced";
 
@@ -17,10 +18,7 @@ pub fn boot_id() -> String {
 }
 
 fn read(config: &Config) -> io::Result<String> {
-    match fs::read_to_string(config.data_dir.join(NAME)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        text => text,
-    }
+    if_there(fs::read_to_string(config.data_dir.join(NAME))).map(Option::unwrap_or_default)
 }
 
 /// Must be called before this configuration takes effect. May wait for the disk.

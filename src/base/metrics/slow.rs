@@ -27,14 +27,56 @@ pub enum Stage {
     Giant,
     /// It sent a request to every core.
     Ask,
+    /// `Wait` and `Hop`, where the owner of the keys has said why it took long.
+    WaitFor(Cause),
+    HopFor(Cause),
+}
+
+/// What a command has waited for at the owner of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Disk,
+    Keys,
+    WriteStall,
+    LongCommand,
+    Replies,
+    EarlierCommand,
+}
+
+impl Cause {
+    pub const COUNT: usize = Cause::EarlierCommand as usize + 1;
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Cause::Disk => "disk",
+            Cause::Keys => "keys",
+            Cause::WriteStall => "stall",
+            Cause::LongCommand => "pool",
+            Cause::Replies => "output",
+            Cause::EarlierCommand => "order",
+        }
+    }
 }
 
 impl Stage {
+    #[must_use]
+    pub fn because_of(self, cause: Cause) -> Stage {
+        match self {
+            Stage::Wait | Stage::WaitFor(_) => Stage::WaitFor(cause),
+            Stage::Hop | Stage::HopFor(_) => Stage::HopFor(cause),
+            other => other,
+        }
+    }
+
+    pub fn cause(self) -> Option<Cause> {
+        if let Stage::WaitFor(cause) | Stage::HopFor(cause) = self { Some(cause) } else { None }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Stage::Run => "run",
-            Stage::Wait => "wait",
-            Stage::Hop => "hop",
+            Stage::Wait | Stage::WaitFor(_) => "wait",
+            Stage::Hop | Stage::HopFor(_) => "hop",
             Stage::Gather => "gather",
             Stage::Giant => "giant",
             Stage::Ask => "ask",

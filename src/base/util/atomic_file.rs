@@ -3,12 +3,14 @@
 //! The new content needs free space beside the old. So that this works on a full disk, a server reserves a
 //! little space in the file `room`, and shrinks that file while it writes.
 
+use crate::util::files::{if_there, sync_dir};
+use crate::util::locked;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
 const RESERVE_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 16 << 10;
@@ -52,22 +54,20 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 fn write(new: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(new)?;
-    match fs::metadata(path) {
-        Ok(old) => file.set_permissions(old.permissions())?,
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+    if let Some(old) = if_there(fs::metadata(path))? {
+        file.set_permissions(old.permissions())?;
     }
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(new, path)?;
-    File::open(directory(path))?.sync_all()
+    sync_dir(directory(path))
 }
 
 /// From now on, keeps a reserve of disk space in this data directory for writes through `with_reserve`. With
 /// `now`, the reserve is allocated at once.
 pub fn keep_reserve(data_dir: &Path, now: bool) {
-    let mut locked = lock_reserve();
-    let reserve = locked.insert(Reserve { path: data_dir.join("room") });
+    let mut guard = locked(&RESERVE);
+    let reserve = guard.insert(Reserve { path: data_dir.join("room") });
     if now && let Err(error) = reserve.fill() {
         tracing::warn!(%error, "could not reserve space for changing slots, roles and users on a full disk");
     }
@@ -78,8 +78,8 @@ pub fn keep_reserve(data_dir: &Path, now: bool) {
 /// the space meanwhile.
 pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut written = write();
-    let locked = lock_reserve();
-    let Some(reserve) = locked.as_ref().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
+    let guard = locked(&RESERVE);
+    let Some(reserve) = guard.as_ref().filter(|_| bytes as u64 <= RESERVE_BYTES) else { return written };
     let mut bytes = PIECE_BYTES;
     while written.as_ref().is_err_and(is_full) && reserve.release(bytes).unwrap_or(false) {
         written = write();
@@ -93,10 +93,6 @@ pub fn with_reserve(bytes: usize, write: impl Fn() -> io::Result<()>) -> io::Res
 
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-fn lock_reserve() -> MutexGuard<'static, Option<Reserve>> {
-    RESERVE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Reserve {

@@ -21,15 +21,18 @@ pub enum FastPath {
     DirectReads,
     /// Long strings get a column family of their own. Turning this off does not remove one that exists.
     PieceFamily,
+    /// A pipeline that takes long lets the commands of other clients pass.
+    TimeSlices,
 }
 
-const NAMES: [(&str, FastPath); 6] = [
+const NAMES: [(&str, FastPath); 7] = [
     ("write-batch", FastPath::WriteBatch),
     ("list-ends", FastPath::ListEnds),
     ("plain-commands", FastPath::PlainCommands),
     ("name-tables", FastPath::NameTables),
     ("direct-reads", FastPath::DirectReads),
     ("piece-family", FastPath::PieceFamily),
+    ("time-slices", FastPath::TimeSlices),
 ];
 
 static OFF: LazyLock<Result<Vec<FastPath>, String>> =

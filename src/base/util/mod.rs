@@ -7,10 +7,22 @@ pub mod denied;
 pub mod entropy;
 pub mod exit;
 pub mod fast_paths;
+#[doc(hidden)]
+pub mod files;
 pub mod heap;
 pub mod hit_rate;
 pub mod latest;
 pub mod progress;
 pub mod secret;
+#[doc(hidden)]
+pub mod time_slice;
 pub mod versioned;
 pub mod yielding;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Ignores poisoning, so the data must be consistent between any two statements.
+#[doc(hidden)]
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,11 +1,12 @@
 //! Shows the progress of long operations: an updating line on a terminal, or an occasional line in a log.
 //! Short operations show nothing.
 
+use crate::util::locked;
 use indicatif::{BinaryBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::fs;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -59,7 +60,7 @@ impl Progress {
         if !self.bar.is_hidden() {
             return;
         }
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = locked(&self.due);
         if took >= *due {
             *due = took + took.min(LINE_EVERY_MAX);
             // A progress line that cannot be written is no reason to fail.

@@ -1,6 +1,7 @@
 //! The entries of a registry and the operations on them, shared by the file registry and the Raft registry.
 
 use super::{BULK, Found, NEW};
+use haypile_base::invariant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -61,9 +62,31 @@ impl Content {
         self.entries.retain(|_, entry| entry.lease.as_deref().is_none_or(&lasts));
     }
 
+    pub(super) fn check(&self, lasts: impl Fn(&str) -> bool) {
+        for (key, Entry { revision, lease, .. }) in &self.entries {
+            invariant!(
+                (1..=self.revision).contains(revision),
+                "a swap sees each change of {key}: {revision}"
+            );
+            invariant!(lease.as_deref().is_none_or(&lasts), "{key} does not outlive its lease");
+        }
+    }
+
+    /// A checksum of the oldest value. That is the cluster's random id, so it tells one registry from another.
+    pub(super) fn identity(&self) -> Option<u32> {
+        let oldest = self.entries.values().min_by_key(|entry| entry.revision)?;
+        Some(crc32fast::hash(oldest.value.as_bytes()))
+    }
+
     /// The entries that `Registry::read` returns.
     pub fn without_bulk(&self) -> Content {
         self.part(|key| !key.starts_with(BULK))
+    }
+
+    /// With an entry that is not stored.
+    pub fn with(mut self, key: &str, value: String) -> Content {
+        self.entries.insert(key.to_owned(), Entry { value, revision: NEW, lease: None });
+        self
     }
 
     pub fn only(&self, keys: &[String]) -> Content {

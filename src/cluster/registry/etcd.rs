@@ -9,11 +9,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use gateway::{Failure, Gateway};
 use haypile_base::config::{Config, Password};
+use haypile_base::util::locked;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A rejected password is not tried again for this long: each check costs etcd a tenth of a second of CPU.
@@ -74,10 +75,6 @@ impl Etcd {
         range["kvs"].as_array().map(Vec::as_slice).unwrap_or_default().iter().map(pair)
     }
 
-    fn login(&self) -> MutexGuard<'_, Login> {
-        self.login.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Tries the servers in turn until one answers, beginning with the one that answered last.
     async fn ask(&self, what: &str, body: &Value) -> io::Result<Value> {
         let (good, mut failed) = (self.good.load(Ordering::Relaxed), BTreeMap::new());
@@ -100,7 +97,7 @@ impl Etcd {
 
     /// A request that etcd refuses for its token has had no effect, so it can be sent again.
     async fn ask_one(&self, server: &Gateway, what: &str, body: &Value) -> Result<Value, Failure> {
-        let token = self.login().token.clone();
+        let token = locked(&self.login).token.clone();
         let mut answer = server.post(what, body, token.as_deref()).await;
         if let Err(Failure::Refused(why)) = &answer
             && wants_login(why, token.is_some())
@@ -111,7 +108,7 @@ impl Etcd {
         answer.map_err(|failure| match failure {
             Failure::Refused(why) if why.contains("permission denied") => Failure::Refused(format!(
                 "the user {:?} lacks a permission: `etcdctl role grant-permission ROLE --prefix readwrite {}` gives it",
-                self.login().user,
+                locked(&self.login).user,
                 self.prefix
             )),
             failure => failure,
@@ -121,7 +118,7 @@ impl Etcd {
     /// Gets a new token. None if this etcd has authentication turned off.
     async fn log_in(&self, server: &Gateway) -> Result<Option<String>, Failure> {
         let (user, password, refused) = {
-            let mut login = self.login();
+            let mut login = locked(&self.login);
             login.token = None;
             (login.user.clone(), login.password.clone(), login.refused)
         };
@@ -135,7 +132,7 @@ impl Etcd {
         }
         let body = json!({"name": user, "password": String::from_utf8_lossy(password.as_bytes())});
         let answer = server.post("auth/authenticate", &body, None).await;
-        let mut login = self.login();
+        let mut login = locked(&self.login);
         // CONFIG SET may have come meanwhile.
         let is_current = login.user == user && login.password == password;
         match answer {
@@ -233,7 +230,7 @@ impl Registry for Etcd {
     }
 
     fn configure(&self, config: &Arc<Config>) {
-        let (mut login, user, password) = (self.login(), &config.etcd_user, &config.etcd_password);
+        let (mut login, user, password) = (locked(&self.login), &config.etcd_user, &config.etcd_password);
         if login.user != *user || login.password != *password {
             *login = Login { user: user.clone(), password: password.clone(), ..Login::default() };
         }

@@ -7,6 +7,7 @@ use super::content::{Content, Swap};
 use super::{Answer, BULK, Found, Registry};
 use haypile_base::clock::boot_ms;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
@@ -49,12 +50,9 @@ impl Lease {
 impl FileContent {
     /// Reads the current content. This needs no lock, because the file is replaced atomically.
     fn read(file: &Path) -> io::Result<FileContent> {
-        let mut stored = match fs::read(file) {
-            Ok(text) => serde_json::from_slice(&text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                FileContent { format: FORMAT, content: Content::default(), leases: BTreeMap::new() }
-            }
-            Err(error) => return Err(error),
+        let mut stored = match if_there(fs::read(file))? {
+            Some(text) => serde_json::from_slice(&text)?,
+            None => FileContent { format: FORMAT, content: Content::default(), leases: BTreeMap::new() },
         };
         if stored.format != FORMAT {
             let format = stored.format;

@@ -5,6 +5,7 @@ mod content;
 mod etcd;
 mod file;
 mod raft;
+mod voters;
 
 use etcd::Etcd;
 use file::FileRegistry;
@@ -16,6 +17,8 @@ use std::io;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+pub use voters::{ChosenBy, NO_QUORUM, VoterChange};
+pub(crate) use voters::{VOTERS, Voters};
 
 /// The value of a key, and the revision of its last change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,9 +79,25 @@ pub trait Registry: Send + Sync {
     /// Applies a new configuration, which has the credentials for other nodes and for etcd.
     fn configure(&self, _config: &Arc<Config>) {}
 
-    /// The addresses of the cluster's own nodes that keep the registry.
+    /// The addresses of the cluster's own nodes that keep the registry, as far as they are known.
     fn nodes(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// This node's id in the Raft group, if the nodes keep the registry. It has one even while it is no member.
+    fn raft_id(&self) -> Option<u64> {
+        None
+    }
+
+    /// Tells the registry which cluster this node has joined, and the addresses of its nodes. Each of them is a way
+    /// in, beside those of the URL.
+    fn remember(&self, _cluster_id: &str, _nodes: Vec<String>) {}
+
+    fn set_chosen_by(&self, _chosen_by: ChosenBy) {}
+
+    /// Asks for other voters, and does not wait for them. The request may be dropped, so it must be repeated.
+    fn change_voters(&self, _change: VoterChange) -> Answer<'_, ()> {
+        Box::pin(async { Err(io::Error::other("the nodes do not keep this registry")) })
     }
 
     /// Problems with this node's part of the registry, as lines for operators.
@@ -115,7 +134,7 @@ pub fn open(url: &str, config: Arc<Config>, data_dir: Option<&Path>) -> Result<A
 }
 
 /// Reads `HOST:PORT,HOST:PORT/NAME`.
-fn servers_and_name(text: &str) -> Option<(Vec<String>, String)> {
+pub(crate) fn servers_and_name(text: &str) -> Option<(Vec<String>, String)> {
     let is_word = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };

@@ -4,6 +4,7 @@
 use super::state::{Head, Values};
 use crate::entries::to_json;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
@@ -12,9 +13,16 @@ pub enum Request {
     /// Asks whether the node could still log in at the others with these users, in Base64. Answered by `Done`,
     /// or refused.
     MayLogIn(String),
+    /// Asks whether the node would take these parameters. Answered by `Done`, or refused.
+    MayConfigure(BTreeMap<String, String>),
+    /// Asks whether the node's own values of these parameters go with the cluster's others. Answered by `Done` or
+    /// `Conflict`.
+    MayUnset(Vec<String>),
     /// Asks for the scripts with these hashes, unless SCRIPT FLUSH has begun another series. Answered by
     /// `Scripts`.
     Scripts { series: u64, hashes: Vec<String> },
+    /// Replaces the cluster's users by these, in Base64. Answered by `Done`.
+    RestoreUsers(String),
     /// Answered by `Users`.
     Users,
     /// Makes the node's users those of the cluster, provided that they are still these. `with_password`: its
@@ -34,6 +42,8 @@ pub enum Response {
     Done,
     /// The keys of the values that the node needs with the head.
     Lacks(Vec<String>),
+    /// The parameter that the node would refuse, and why.
+    Conflict(String),
     /// Texts in Base64.
     Scripts(Vec<String>),
     /// The lines of ACL LIST.

@@ -1,4 +1,4 @@
-//! The state that all nodes of a cluster share: functions, scripts, users and `notify-keyspace-events`.
+//! The state that all nodes of a cluster share: functions, scripts, users and parameters.
 //!
 //! `state` is the data, `store` keeps it in the registry, and `messages` carries it between nodes. To this
 //! crate, functions, scripts and users are only bytes.

@@ -9,7 +9,10 @@ use crate::map::UnknownFields;
 use crate::registry::{BULK, Found};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use haypile_base::limits::{SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES, SHARED_VALUE_MAX_BYTES};
+use haypile_base::invariant;
+use haypile_base::limits::{
+    SHARED_PARAMETERS_MAX_BYTES, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES, SHARED_VALUE_MAX_BYTES,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -17,6 +20,8 @@ use std::collections::BTreeMap;
 pub const HEAD: &str = "shared";
 const FUNCTIONS: &str = "~functions";
 const USERS: &str = "~users";
+/// The key of the parameter that `Head::notify` holds.
+pub const NOTIFY: &str = "notify_keyspace_events";
 /// How many of the last changes the head lists.
 const CHANGES_LISTED: usize = 16;
 
@@ -46,6 +51,10 @@ pub struct Head {
     pub scripts: ScriptNumbers,
     /// The letters of `notify-keyspace-events`. None: each node still has those of its configuration.
     pub notify: Option<String>,
+    /// The other parameters of all nodes, by key. They are in the head because earlier versions keep its unknown
+    /// fields, and drop unknown values.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, String>,
     #[serde(flatten)]
     others: UnknownFields,
 }
@@ -90,6 +99,12 @@ impl Head {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<Head, String> {
         let head = found.get(HEAD).map(|there| from_json::<Head>("the shared state", &there.value));
         Ok(head.transpose()?.unwrap_or_default())
+    }
+
+    /// `parameters` and `notify`.
+    pub(crate) fn all_parameters(&self) -> BTreeMap<String, String> {
+        let notify = self.notify.clone().map(|letters| (NOTIFY.to_owned(), letters));
+        self.parameters.clone().into_iter().chain(notify).collect()
     }
 
     /// Whether a node that has `own` takes this head. Two heads have the same version only after the registry
@@ -200,6 +215,24 @@ impl State {
         self.put(USERS, &self.head.users.to_string(), "the users", text)
     }
 
+    /// The parameters that hold for all nodes, by their keys in a configuration file. None is a password.
+    pub fn parameters(&self) -> Result<BTreeMap<String, String>, String> {
+        Ok(self.head.all_parameters())
+    }
+
+    /// Replaces all parameters.
+    pub fn set_parameters(&mut self, all: &BTreeMap<String, String>) -> Result<(), String> {
+        let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if size > SHARED_PARAMETERS_MAX_BYTES {
+            return Err(format!(
+                "the parameters would take {size} bytes, and a cluster shares at most {SHARED_PARAMETERS_MAX_BYTES}"
+            ));
+        }
+        self.head.parameters = all.clone();
+        self.head.notify = self.head.parameters.remove(NOTIFY);
+        Ok(())
+    }
+
     fn scripts_from(&self, number: u64) -> impl Iterator<Item = &str> {
         let ScriptNumbers { first, next, .. } = self.head.scripts;
         let numbers = (number.max(first)..next).take(SHARED_SCRIPTS_MAX as usize);
@@ -227,6 +260,10 @@ impl State {
             bytes -= self.values.remove(&script_key(numbers.first)).map_or(0, |value| size(content(&value)));
             numbers.first += 1;
         }
+        invariant!(
+            !self.values.contains_key(&script_key(numbers.next)),
+            "no script that is kept gets overwritten: {numbers:?}"
+        );
         self.head.scripts = ScriptNumbers { next: numbers.next + 1, ..numbers };
         self.put(&script_key(numbers.next), &numbers.tag(numbers.next), "the script", text)
     }

@@ -6,6 +6,7 @@
 use super::state::{HEAD, Head, State, Values};
 use crate::entries::to_json;
 use crate::registry::{Found, KEYS_AT_ONCE, NEW, Registry};
+use haypile_base::invariant;
 use haypile_base::limits::SHARED_VALUE_MAX_BYTES;
 use std::collections::BTreeMap;
 use std::io;
@@ -40,12 +41,22 @@ async fn head_now(registry: &dyn Registry) -> io::Result<(Head, u64)> {
 /// # Errors
 /// It is unknown whether the state was written.
 pub async fn write(registry: &dyn Registry, revision: u64, before: &State, next: &State) -> io::Result<bool> {
+    invariant!(
+        before.head.version == 0 || next.head.includes(&before.head),
+        "the last writer can still recognise its change"
+    );
+    invariant!(
+        next.with(&next.head, &Values::new()).as_ref() == Ok(next),
+        "a shared state has exactly the values that its head names: {:?}",
+        next.head.tags()
+    );
     let head = to_json(&next.head);
     let changed = next.values.iter().filter(|(key, value)| before.values.get(*key) != Some(*value));
     let mut entries: Vec<(&str, &str)> = changed.map(|(key, value)| (&**key, &**value)).collect();
     entries.push((HEAD, &head));
     let dropped: Vec<&str> =
         before.values.keys().filter(|key| !next.values.contains_key(*key)).map(String::as_str).collect();
+    invariant!(entries.len() <= KEYS_AT_ONCE, "a change of {} values fits one swap", entries.len());
     let (now, later) = dropped.split_at(dropped.len().min(KEYS_AT_ONCE - entries.len()));
     entries.extend(now.iter().map(|key| (*key, "")));
     let written = registry.swap(&[(HEAD, revision)], &entries, None).await;

@@ -16,8 +16,8 @@ use crate::topology::Topology;
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
-use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::ErrorKind;
@@ -29,7 +29,7 @@ pub struct Options {
     /// Makes the best copy the primary. What only the others had is lost. Without this, only shows what is left.
     #[arg(long)]
     accept_loss: bool,
-    /// Slots of which no copy answers begin anew, without data.
+    /// Slots of which no copy answers, or that no backup has, begin anew, without data.
     #[arg(long, requires = "accept_loss")]
     begin_empty: bool,
     /// Does not ask whether to go on.
@@ -48,7 +48,9 @@ The best copy counts from now on. What only others had is lost, also if they com
 must be stopped: they could go on serving what they have.";
 
 const BEGINS: &str = "
-The newest copy of each slot counts from now on. What only others have is lost, but for the backups that it came from.";
+The newest copy of each slot counts from now on. What only others have is lost, but for the backups that it came from.
+The backups of single nodes are of different moments, so transactions over nodes can come back in part. They lack the
+users, and the names, passwords, copies, consistency and layouts of tables. `haypile cluster backup` saves all that.";
 
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     let registry = options.of.open()?;
@@ -154,11 +156,7 @@ fn begin(
     let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();
     all.sort_by_key(|(group, slots)| (group.table, slots.first()));
     print!("The cluster has not begun, and its nodes bring data:\n{}", shown(&all, nodes, votes));
-    if !options.accept_loss {
-        println!("{NEEDS_ACCEPT_LOSS}");
-        return Ok(ExitCode::FAILURE);
-    }
-    if !is_confirmed(options.yes, BEGINS)? {
+    if !may_begin(options, votes.keys().map(|node| &nodes[node]))? {
         return Ok(ExitCode::FAILURE);
     }
     let now = wait_for(registry.read())?.map_err(|error| error.to_string())?;
@@ -180,6 +178,46 @@ fn begin(
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the slots that none of these nodes brings, and asks the operator.
+fn may_begin<'e>(options: &Options, nodes: impl Iterator<Item = &'e Entry>) -> Result<bool, String> {
+    let (mut all, mut brought) = (TableSlots::new(), Vec::new());
+    for entry in nodes {
+        let server = server_of(entry, &options.of.access)?;
+        let info = |what: &[&str]| {
+            let said = server.ask_once(ANSWER_WAIT, &[&["PKCLUSTER", "INFO"], what].concat());
+            said.map(|said| said.text()).map_err(|why| format!("{server}: {why}"))
+        };
+        // A node also knows the tables of which it had no slot.
+        for table in info(&["TABLE"])?
+            .lines()
+            .filter_map(|line| line.strip_prefix("table_id: ")?.parse().ok())
+            .map(TableId)
+        {
+            let count = ask_slot_count(&server, table)?;
+            set::add(&mut all, table, &set::all(count));
+            let slot_in =
+                |line: &str| line.strip_prefix("(db")?.split_once(')')?.0.split_once(':')?.1.parse().ok();
+            let held = info(&["SLOT", &format!("db{}:0-{}", table.0, count.saturating_sub(1))])?;
+            brought.extend(held.lines().filter_map(slot_in).map(|slot| (table, Slot(slot))));
+        }
+    }
+    let missing = set::without(&all, &set::of(brought));
+    if set::count(&missing) > 0 {
+        println!("\nNo node has slots {}, so their keys are missing.", set::shown_all(&missing));
+        if !options.begin_empty {
+            println!(
+                "nothing is changed: restore the backups of more nodes, or give these keys up with --begin-empty"
+            );
+            return Ok(false);
+        }
+    }
+    if !options.accept_loss {
+        println!("{NEEDS_ACCEPT_LOSS}");
+        return Ok(false);
+    }
+    is_confirmed(options.yes, BEGINS)
 }
 
 /// The number of slots of each added table of which nodes bring data. With any other number, its keys would be sought
@@ -224,8 +262,7 @@ fn slot_counts(
 
 fn ask_slot_count(server: &Server, table: TableId) -> Result<u16, String> {
     let request = ["PKCLUSTER", "INFO", "TABLE", &table.0.to_string()];
-    let said = server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&request));
-    let said = said.map_err(|why| format!("{server}: {why}"))?.text();
+    let said = server.ask_once(ANSWER_WAIT, &request).map_err(|why| format!("{server}: {why}"))?.text();
     let count = said.lines().find_map(|line| line.trim().strip_prefix("partition_num: ")?.parse().ok());
     count
         .filter(|count| *count > 0)
@@ -235,7 +272,7 @@ fn ask_slot_count(server: &Server, table: TableId) -> Result<u16, String> {
 /// Asks a node for its id and positions. None if it does not answer.
 fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
     let request = ["HAYPILE-CLUSTER".to_owned(), to_json(&ClusterRequest::Has)];
-    match server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&request)) {
+    match server.ask_once(ANSWER_WAIT, &request) {
         Ok(answer) => match from_json("its answer", answer.text().as_bytes())? {
             ClusterResponse::Has(node, vote) => Ok(Some((node, vote))),
             _ => Err(format!("{server} answers something else")),

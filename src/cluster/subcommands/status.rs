@@ -2,19 +2,24 @@
 //! when they are.
 
 use super::set::warning;
+use crate::backups;
 use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::damage::{DamagedCopies, FINDINGS, Findings};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
+use crate::first_use::blocked_numbers;
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
+use crate::registry::Found;
+use crate::tolerance::Tolerances;
+use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
 use haypile_base::slot::set::{self, TableSlots};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -56,18 +61,63 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
             reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
         }
     }
+    let mut said = BTreeSet::new();
+    reports.retain(|line| said.insert(line.clone()));
     if let Some(map) = &map {
+        reports.extend(backups::shown(&found)?);
         let known = Inventory::read(&found)?;
+        // What the cluster leader has reported is seconds old, and an earlier version overlooks votes.
+        let drained = || known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id));
+        reports.retain(|line| !drained().any(|id| is_about_drain(line, &known.address(id))));
+        for id in drained() {
+            let votes = votes(&found, &registry.nodes(), id)?;
+            reports.push(describe_drained(&known.address(id), slots_needing(map, id), votes));
+        }
+        reports.extend(blocked_numbers(&found, map)?);
         reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
+        reports.extend(super::config::warning(&found)?);
         reports.extend(table.as_ref().and_then(|table| warning(map.topology(), table, &entries)));
+        reports.extend(tolerances(&found, map, &nodes, !registry.nodes().is_empty())?);
     }
     reports.extend(ages(&nodes, &findings));
-    let (mut text, all_served) = shown(&nodes, table.as_ref(), map.as_ref(), &reports);
+    let damaged =
+        set::of(findings.values().flat_map(|of| set::each(&of.damaged).chain(set::each(&of.differing))));
+    let (mut text, all_served) = shown(&nodes, table.as_ref(), map.as_ref(), &reports, &damaged);
     let damage = map.map_or_else(Vec::new, |map| damage(&nodes, &findings, &map));
     if !damage.is_empty() {
         text.push_str(&format!("\n{}\n", damage.join("\n")));
     }
     Ok((text, all_served && damage.is_empty()))
+}
+
+/// How many nodes and racks may fail now.
+fn tolerances(
+    found: &BTreeMap<String, Found>,
+    map: &Map,
+    nodes: &BTreeMap<String, Node>,
+    is_built_in: bool,
+) -> Result<Vec<String>, String> {
+    let all = Tolerances::of(found, map, |id| nodes.get(id).is_some_and(|(_, answers)| *answers))?;
+    let mut lines = Vec::from_iter(awaited_upgrades(found)?.filter(|_| is_built_in));
+    for (address, _) in lossy(found)?.into_iter().filter_map(|id| nodes.get(id)) {
+        lines.push(format!("{address} may have lost writes, and does not count until it has caught up"));
+    }
+    match all.registry {
+        Some(of) => lines.push(format!("for the registry, {of}; its voters are {}", all.voters.join(" "))),
+        // A leader of an earlier version does not name the voters, on which the tables depend.
+        None if is_built_in => return Ok(lines),
+        None => {}
+    }
+    for table in map.tables() {
+        let Some(of) = all.table(table) else { continue };
+        let next = if of.nodes < 0 {
+            ": start its nodes, or if they are lost, run `haypile cluster elect`"
+        } else {
+            ""
+        };
+        lines.push(format!("for table {}, {of}{next}", table.0));
+    }
+    Ok(lines)
 }
 
 /// The ages of each node's last scrub and backup, once any node has had either.
@@ -131,8 +181,7 @@ fn damage(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>, m
 
 fn answers(node: &Server) -> bool {
     // A node that refuses the password still counts as answering.
-    let answer = node.client(ANSWER_WAIT).and_then(|mut node| node.ask(&["PING"]));
-    !matches!(answer, Err(Failure::Lost(_)))
+    !matches!(node.ask_once(ANSWER_WAIT, &["PING"]), Err(Failure::Lost(_)))
 }
 
 /// Returns the text, and whether every slot has a primary that answers. `reports` are the nodes' own lines.
@@ -141,6 +190,7 @@ fn shown(
     table: Option<&Table>,
     map: Option<&Map>,
     reports: &[String],
+    damaged: &TableSlots,
 ) -> (String, bool) {
     let mut text = format!("{:<28} {:<8} {:>10} {:>7}\n", "node", "answers", "primary of", "copies");
     let put = "a String takes everything";
@@ -187,12 +237,28 @@ fn shown(
     if !reports.is_empty() {
         writeln!(text, "\n{}", reports.join("\n")).expect(put);
     }
+    let (tables, all_served) = tables(table, map, &missing, damaged);
+    (text + &tables, all_served)
+}
+
+/// A line for each table, and whether all are served. The primaries of the slots in `missing` do not answer.
+fn tables(table: &Table, map: &Map, missing: &TableSlots, damaged: &TableSlots) -> (String, bool) {
+    let (mut text, put) = (String::new(), "a String takes everything");
     let is_split = |table| layout::collector(map, table).is_some();
     let state = |table| match missing.get(&table) {
+        None if map.restore_of(table).is_some() => {
+            "it is served when `haypile cluster restore` ends: run that again if it was interrupted"
+                .to_owned()
+        }
         None if is_split(table) => {
             "it is served when one node has the newest records of all slots".to_owned()
         }
-        None => format!("all {} slots are served", map.slots_in(table)),
+        None => match damaged.get(&table) {
+            Some(slots) => {
+                format!("every slot has a primary, but copies of {} are damaged or differ", set::shown(slots))
+            }
+            None => format!("all {} slots are served", map.slots_in(table)),
+        },
         Some(missing) => format!("the primary of {} does not answer", set::shown(missing)),
     };
     let layout = |table| match map.layout(table) {
@@ -200,14 +266,19 @@ fn shown(
         Layout::Single => format!(", {}", layout::shown(map, table)),
     };
     let Table { copies, consistency, .. } = table;
+    let consistency = map.consistency_shown(FIRST, consistency);
     writeln!(text, "\ntable 0 ({copies} copies, {consistency}{}): {}", layout(FIRST), state(FIRST))
         .expect(put);
     for AddedTable { number, name, copies, consistency, .. } in map.added() {
+        let consistency = map.consistency_shown(*number, consistency);
         let (number, layout, state) = (number.0, layout(*number), state(*number));
         writeln!(text, "table {number}, {name} ({copies} copies, {consistency}{layout}): {state}")
             .expect(put);
     }
-    (text, missing.is_empty() && !map.tables().any(is_split))
+    (
+        text,
+        missing.is_empty() && !map.tables().any(|table| is_split(table) || map.restore_of(table).is_some()),
+    )
 }
 
 #[cfg(test)]
@@ -224,7 +295,7 @@ mod tests {
                 |(at, (id, _)): (usize, &(String, String))| (id.clone(), (format!("h:{at}"), answers[at]));
             names.iter().enumerate().map(node).collect::<BTreeMap<_, _>>()
         };
-        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[]);
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[], &TableSlots::new());
         assert!(
             all_served && text.ends_with("table 0 (3 copies, async): all 9 slots are served\n"),
             "{text}"
@@ -234,9 +305,10 @@ mod tests {
             text.contains("3-5              h:1                          1970-01-01T00:00:01Z h:0 h:2\n"),
             "{text}"
         );
-        let (text, all_served) = shown(&nodes([true, false, true]), Some(&table), Some(&map), &[]);
+        let (text, all_served) =
+            shown(&nodes([true, false, true]), Some(&table), Some(&map), &[], &TableSlots::new());
         assert!(!all_served && text.ends_with(": the primary of 3-5 does not answer\n"), "{text}");
-        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), None, &[]);
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), None, &[], &TableSlots::new());
         assert!(!all_served && text.ends_with("that needs 3 nodes\n"), "{text}");
     }
 }

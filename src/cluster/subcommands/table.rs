@@ -4,12 +4,16 @@
 
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, is_confirmed, operator, wait_for};
-use crate::entries::{Entry, NODES, TABLE, Table, entries, from_json, map_of, silent};
+use crate::entries::{
+    Entry, NODES, TABLE, Table, all_take_settings, entries, from_json, map_of, refuse_earlier, silent,
+};
+use crate::first_use::blocked_numbers;
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::orders::{spread, withdraw_moves};
 use crate::registry::{AnyRegistry, Found};
+use crate::tolerance::Tolerances;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use haypile_base::clock::now_ms;
 use haypile_base::config::{Layout, parse_bytes};
@@ -28,7 +32,7 @@ use std::time::{Duration, Instant};
 const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 pub(super) const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
-/// How long the command waits for slots to move after a change of the layout. They go on moving without it.
+/// How long the command waits for slots to move after a change of the layout or the copies. They go on moving without it.
 const LAYOUT_WAIT: Duration = Duration::from_secs(15);
 /// How often a change of the map is tried.
 const CHANGE_TRIES: usize = 20;
@@ -66,10 +70,16 @@ pub enum TableCommand {
         #[command(flatten)]
         of: ClusterArgs,
     },
-    /// Gives a table another name, password, layout or bound on the disk.
+    /// Gives a table another name, password, number of copies, consistency, layout or bound on the disk.
     Set {
         /// The table's name or number. The first database is 0.
         name: String,
+        /// Copies of each slot, the primary included. Clients keep working while copies are made or deleted.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=5))]
+        copies: Option<u16>,
+        /// When a write is answered. Exits with 1 if the table is still becoming majority after 15 seconds.
+        #[arg(long, value_parser = ["async", "majority"])]
+        consistency: Option<String>,
         /// Spreads the slots over all nodes, or brings them to a single primary. Clients keep working meanwhile.
         #[arg(long, value_parser = layouts())]
         layout: Option<Layout>,
@@ -111,6 +121,8 @@ fn bound(text: &str) -> Result<u64, String> {
 /// A cluster, as the registry has it.
 pub(super) struct Tables {
     registry: AnyRegistry,
+    /// Who makes the changes.
+    by: String,
     pub(super) found: BTreeMap<String, Found>,
     pub(super) map: Map,
 }
@@ -144,18 +156,25 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
                 let map = map.with_table_of(epoch, added.clone(), (slots, layout), locations, now_ms());
                 map.with_bound(epoch, number, max_disk_bytes.unwrap_or(0))
             })?;
-            await_nodes(&of, number, true)?;
+            await_table(&of, number, true)?;
             println!("{text}");
         }
         TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
-        TableCommand::Set { name, layout, max_disk_bytes, rename, ask_password, of } => {
+        TableCommand::Set { name, copies, consistency, layout, max_disk_bytes, rename, ask_password, of } => {
             let tables = Tables::read(&of)?;
             tables.all_keep(max_disk_bytes)?;
             let number = tables.number_of(&name)?;
             if layout == Some(Layout::Single) {
                 tables.all_know("layouts")?;
             }
-            if layout.is_none() && max_disk_bytes.is_none() || rename.is_some() || ask_password {
+            let is_about_copies = copies.is_some() || consistency.is_some();
+            if is_about_copies {
+                tables.check_copies(number, copies)?;
+            }
+            if layout.is_none() && max_disk_bytes.is_none() && !is_about_copies
+                || rename.is_some()
+                || ask_password
+            {
                 tables.set_login(number, rename, ask_password)?;
             }
             if let Some(max_bytes) = max_disk_bytes {
@@ -164,25 +183,79 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             if let Some(layout) = layout {
                 set_layout(&of, number, layout)?;
             }
-        }
-        TableCommand::Remove { name, yes, of } => {
-            let tables = Tables::read(&of)?;
-            let number = tables.named(&name)?.number;
-            tables.all_know_tables()?;
-            let warning =
-                format!("This deletes table {}, {name}, with all of its data on all nodes.", number.0);
-            if !is_confirmed(yes, &warning)? {
-                return Ok(ExitCode::FAILURE);
+            if is_about_copies {
+                return set_copies(&of, number, copies, consistency.as_deref());
             }
-            // A node that has not said yet that it has a new table would seem to have deleted it already.
-            await_nodes(&of, number, true)?;
-            let what = format!("has removed table {}, {name}", number.0);
-            tables.change(what, |epoch, map| map.without_table(epoch, number))?;
-            // Wait for the data to be gone before another table can get this number.
-            await_nodes(&of, number, false)?;
         }
+        TableCommand::Remove { name, yes, of } => return remove(&of, &name, yes),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn remove(of: &ClusterArgs, name: &str, yes: bool) -> Result<ExitCode, String> {
+    let tables = Tables::read(of)?;
+    let number = tables.named(name)?.number;
+    tables.all_know_tables()?;
+    let warning = format!("This deletes table {}, {name}, with all of its data on all nodes.", number.0);
+    if !is_confirmed(yes, &warning)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    // A node that has not said yet that it has a new table would seem to have deleted it already.
+    await_table(of, number, true)?;
+    let what = format!("has removed table {}, {name}", number.0);
+    tables.change(what, |epoch, map| map.without_table(epoch, number))?;
+    // Wait for the data to be gone before another table can get this number.
+    await_table(of, number, false)?;
+    let after = Tables::read(of)?;
+    blocked_numbers(&after.found, &after.map)?.iter().for_each(|line| println!("{line}"));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Gives a table other copies or another consistency, and waits a while until it has them.
+fn set_copies(
+    of: &ClusterArgs,
+    table: TableId,
+    copies: Option<u16>,
+    consistency: Option<&str>,
+) -> Result<ExitCode, String> {
+    let (tables, number) = (Tables::read(of)?, table.0);
+    let before = tables.settings(table)?;
+    let (copies, consistency) = (copies.unwrap_or(before.0), consistency.unwrap_or(&before.1));
+    let (before, next) = ((before.0, &*before.1), (copies, consistency));
+    if next != before {
+        let what = format!("has given table {number} {copies} copies and the consistency {consistency}");
+        tables.change(what, |epoch, map| map.with_copies(epoch, table, before, next))?;
+        // The nodes read the registry twice a second.
+        sleep(UNKNOWN_WAIT);
+    }
+    let until = Instant::now() + LAYOUT_WAIT;
+    loop {
+        let now = Tables::read(of)?;
+        if now.settings(table)? != (copies, consistency.to_owned()) {
+            return Err(format!("another process has changed table {number} meanwhile"));
+        }
+        let is_unconfirmed = now.map.unconfirmed().contains_key(&table);
+        if !is_unconfirmed && now.map.slots_to_resize(table) == 0 {
+            println!("table {number} has {copies} copies, and is {consistency}");
+            let silent = silent(&now.found)?;
+            let tolerance = Tolerances::of(&now.found, &now.map, |id| !silent.contains_key(id))?.table(table);
+            if let Some(of) = tolerance.filter(|of| of.nodes > 0 && of.racks == Some(0)) {
+                println!(
+                    "{of}: a failover needs a majority of a slot's copies and witness, and of the registry's voters"
+                );
+            }
+            return Ok(ExitCode::SUCCESS);
+        }
+        if Instant::now() >= until {
+            let state = match is_unconfirmed {
+                true => "can still lose writes while it is becoming majority".to_owned(),
+                false => format!("is changing to {copies} copies"),
+            };
+            println!("table {number} {state}: `haypile cluster status` says how far it is");
+            return Ok(ExitCode::from(u8::from(is_unconfirmed)));
+        }
+        sleep(POLL_EVERY);
+    }
 }
 
 fn set_bound(of: &ClusterArgs, table: TableId, max_bytes: u64) -> Result<(), String> {
@@ -199,7 +272,7 @@ fn set_bound(of: &ClusterArgs, table: TableId, max_bytes: u64) -> Result<(), Str
 }
 
 /// Gives a table a layout, and waits a while for its slots to move.
-fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), String> {
+pub(super) fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Result<(), String> {
     let before = Tables::read(of)?;
     before.number_of_existing(table)?;
     if before.map.layout(table) != layout {
@@ -235,7 +308,11 @@ impl Tables {
         let registry = of.open()?;
         let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
         let map = map_of(&found)?;
-        Ok(Tables { registry, found, map })
+        let by = match of.access.login().0 {
+            user if user.is_empty() => operator(),
+            user => format!("{} as {user}", operator()),
+        };
+        Ok(Tables { registry, by, found, map })
     }
 
     /// Writes the map that `next` makes. `what` is the text of the event.
@@ -244,7 +321,7 @@ impl Tables {
         loop {
             let written = wait_for(async {
                 let (epoch, before) = next_epoch(&*self.registry, &map).await?;
-                let event = Event::new(operator(), what.clone());
+                let event = Event::new(&self.by, what.clone());
                 write(&*self.registry, before, &next(epoch, &map), Some(event)).await
             })?;
             if written.is_ok() || tries == CHANGE_TRIES {
@@ -254,9 +331,31 @@ impl Tables {
             sleep(POLL_EVERY);
             map = map_of(&wait_for(self.registry.read())?.map_err(|error| error.to_string())?)?;
             // The nodes write maps while slots move. The caller's checks hold as long as the tables are the same.
-            if !map.added().eq(self.map.added()) {
+            if !map.added().eq(self.map.added()) || map.settings(FIRST) != self.map.settings(FIRST) {
                 return written;
             }
+        }
+    }
+
+    /// The copies and the consistency that a table has, or is changing to.
+    pub(super) fn settings(&self, table: TableId) -> Result<(u16, String), String> {
+        if let Some((copies, consistency)) = self.map.settings(self.number_of_existing(table)?) {
+            return Ok((copies, consistency.to_owned()));
+        }
+        let first = self.found.get(TABLE).ok_or("the registry has no table")?;
+        from_json("the table", &first.value).map(|Table { copies, consistency, .. }| (copies, consistency))
+    }
+
+    /// Checks that the nodes can change a table's consistency, and can give it these copies.
+    fn check_copies(&self, table: TableId, copies: Option<u16>) -> Result<(), String> {
+        all_take_settings(&self.found, "changes of copies and consistency")?;
+        let (before, drained) = (self.settings(table)?.0, Inventory::read(&self.found)?.wishes.drained);
+        let there = self.nodes()?.iter().filter(|(id, _)| !drained.contains(id)).count();
+        match copies.filter(|copies| *copies != before && nodes_for(*copies) > there) {
+            Some(copies) => {
+                Err(format!("{copies} copies need {} nodes, and {there} are there", nodes_for(copies)))
+            }
+            None => Ok(()),
         }
     }
 
@@ -307,7 +406,7 @@ impl Tables {
     }
 
     /// Checks that a table may have this name, which is also the name of a user.
-    fn is_free(&self, name: &str) -> Result<(), String> {
+    pub(super) fn is_free(&self, name: &str) -> Result<(), String> {
         let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if name.is_empty() || !name.bytes().all(is_word) {
             return Err(format!("{name:?}: a name has letters, digits, and - _ ."));
@@ -322,7 +421,7 @@ impl Tables {
     }
 
     /// The nodes that are not silent.
-    fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
+    pub(super) fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
         let silent = silent(&self.found)?;
         let mut nodes = entries(&self.found)?;
         nodes.retain(|(id, _)| !silent.contains_key(id));
@@ -337,34 +436,22 @@ impl Tables {
     /// Checks that every node supports tables. Otherwise the nodes would take a map with fewer tables for one
     /// that an old node has written, and would not apply it.
     fn all_know_tables(&self) -> Result<(), String> {
-        match entries(&self.found)?.iter().find(|(_, entry)| entry.tables == 0) {
-            Some((_, old)) => {
-                Err(format!("{} has an earlier version, which knows only one table", old.address))
-            }
-            None => Ok(()),
-        }
+        refuse_earlier(&self.found, |entry| entry.tables == 0, "knows only one table")
     }
 
     /// Checks that no node has an earlier version, which knows no such thing. Silent nodes may come back.
     fn all_know(&self, what: &str) -> Result<(), String> {
-        match entries(&self.found)?.iter().find(|(_, entry)| entry.is_earlier_version()) {
-            Some((_, old)) => Err(format!("{} has an earlier version, which knows no {what}", old.address)),
-            None => Ok(()),
-        }
+        refuse_earlier(&self.found, Entry::is_earlier_version, &format!("knows no {what}"))
     }
 
     /// Checks that every node would keep a table within this bound.
     fn all_keep(&self, max_bytes: Option<u64>) -> Result<(), String> {
-        match entries(&self.found)?.iter().find(|(_, entry)| !entry.bounds_tables && max_bytes > Some(0)) {
-            Some((_, old)) => {
-                Err(format!("{} has an earlier version, which knows no bounds of tables", old.address))
-            }
-            None => Ok(()),
-        }
+        let is_too_old = |entry: &Entry| !entry.bounds_tables && max_bytes > Some(0);
+        refuse_earlier(&self.found, is_too_old, "knows no bounds of tables")
     }
 
     /// The lowest number that is free at all of these nodes.
-    fn next_number(&self, nodes: &[(String, Entry)], copies: u16) -> Result<TableId, String> {
+    pub(super) fn next_number(&self, nodes: &[(String, Entry)], copies: u16) -> Result<TableId, String> {
         if nodes.len() < nodes_for(copies) {
             let needed = nodes_for(copies);
             return Err(format!("{copies} copies need {needed} nodes, and {} are there", nodes.len()));
@@ -376,19 +463,20 @@ impl Tables {
         let held: Vec<TableId> =
             entries(&self.found)?.into_iter().flat_map(|(_, entry)| entry.holds).collect();
         let free = (0..most).map(TableId).find(|number| !all.contains_key(number) && !held.contains(number));
-        free.ok_or_else(|| {
+        let blocked = blocked_numbers(&self.found, &self.map)?.pop();
+        let full = || {
             format!("a node can have {most} tables: remove one, or raise `databases` in the configuration")
-        })
+        };
+        free.ok_or_else(|| blocked.unwrap_or_else(full))
     }
 
     fn shown(&self) -> Result<String, String> {
-        let first = self.found.get(TABLE).ok_or("the registry has no table")?;
-        let Table { copies, consistency, .. } = from_json("the table", &first.value)?;
+        let (copies, consistency) = self.settings(FIRST)?;
         let line = |number: TableId, name: &str, copies: u16, consistency: &str, password: &str| {
             let (slots, layout) = (self.map.slots_in(number), layout::shown(&self.map, number));
             let bound =
                 self.map.bound(number).map(|bytes| format!(", at most {bytes} bytes")).unwrap_or_default();
-            let number = number.0;
+            let (number, consistency) = (number.0, self.map.consistency_shown(number, consistency));
             format!(
                 "{number:<6} {name:<24} {copies:>6}  {consistency:<12} {password:<8} {slots:>6}  {layout}{bound}"
             )
@@ -427,7 +515,7 @@ fn read_password() -> Result<Option<String>, String> {
 
 /// Waits until the nodes have the table, or have deleted its data, so that clients can rely on that. A node that
 /// does not within the time learns of the change when it comes back.
-fn await_nodes(of: &ClusterArgs, number: TableId, is_there: bool) -> Result<(), String> {
+fn await_table(of: &ClusterArgs, number: TableId, is_there: bool) -> Result<(), String> {
     let until = Instant::now() + TAKES_PLACE_WAIT;
     let has_changed = |(_, entry): &(String, Entry)| entry.holds.contains(&number) == is_there;
     while Instant::now() < until && !Tables::read(of)?.nodes()?.iter().all(has_changed) {

@@ -1,13 +1,12 @@
 //! `haypile cluster users`: shows how the users of the nodes differ, and makes those of one node the users of
 //! the cluster.
 
-use crate::cli::{ClusterArgs, is_confirmed, server_of, wait_for};
+use crate::cli::{ClusterArgs, is_confirmed, read_answer, server_of, wait_for};
 use crate::entries::{earlier_members, entries, from_json, map_of, silent};
 use crate::shared::messages::{Request, Response};
 use crate::shared::state::Head;
 use dial::access::Server;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -63,7 +62,10 @@ pub fn run(UsersCommand::Share { from, plan, yes, of }: UsersCommand) -> Result<
         Some(from) => from,
         None if nodes.iter().all(|node| node.lines == first.lines) => first.address.clone(),
         None if yes => return Err("the users differ: say with --from which node's users to take".into()),
-        None => ask_for_node()?,
+        None => {
+            println!("Type the address of the node whose users the cluster is to take:");
+            read_answer()?
+        }
     };
     let chosen = nodes.iter().find(|node| node.address == from);
     let chosen = chosen.ok_or_else(|| format!("{from:?} is no running node of the cluster"))?;
@@ -109,15 +111,8 @@ fn nodes(of: &ClusterArgs) -> Result<Option<Vec<Node>>, String> {
 }
 
 fn ask(server: &Server, request: &Request) -> Result<Response, String> {
-    let answer = server.client(ANSWER_WAIT).and_then(|mut node| node.ask(&request.words()));
+    let answer = server.ask_once(ANSWER_WAIT, &request.words());
     from_json("its answer", answer.map_err(|why| format!("{server}: {why}"))?.text().as_bytes())
-}
-
-fn ask_for_node() -> Result<String, String> {
-    println!("Type the address of the node whose users the cluster is to take:");
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(|error| error.to_string())?;
-    Ok(line.trim().to_owned())
 }
 
 fn differences(nodes: &[Node]) -> String {

@@ -9,12 +9,11 @@ const CATEGORIES: &str = "cms cuckoo search tdigest timeseries topk";
 /// What names begin with, and how they go on.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &str)] = &[
-    ("", "bgrewriteaof clusterscan hotkeys lolwut restore-asking sflush trimslots"),
+    ("", "bgrewriteaof clusterscan lolwut restore-asking sflush trimslots"),
     ("client|", "capa import-source"),
     ("cluster|", "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports delslots delslotsrange \
                   failover flushslot flushslots forget getslotmigrations meet migrateslots migration \
                   replicate reset saveconfig set-config-epoch setslot slot-stats syncslots"),
-    ("hotkeys|", "get help reset start stop"),
     ("memory|", "malloc-stats purge"),
     ("module|", "load loadex unload"),
     ("script|", "debug show"),

@@ -3,9 +3,10 @@
 use super::selector::Denied;
 use bytes::Bytes;
 use haypile_base::limits;
+use haypile_base::util::locked;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex};
 
 /// Two events are one entry if they are alike and so close.
 const TOGETHER_MS: u64 = 60_000;
@@ -76,16 +77,12 @@ struct Log {
 }
 
 /// Locked only to record a refusal or to read the log.
+/// It is consistent between any two statements, so poisoning is ignored.
 static LOG: LazyLock<Mutex<Log>> = LazyLock::new(Mutex::default);
 /// What was refused since the start, by reason.
 static REFUSED: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 /// `acllog-max-len`.
 static LENGTH_MAX: AtomicUsize = AtomicUsize::new(128);
-
-fn log() -> MutexGuard<'static, Log> {
-    // The log is consistent between any two statements, so poisoning is ignored.
-    LOG.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub fn set_length_max(length: usize) {
     LENGTH_MAX.store(length, Ordering::Relaxed);
@@ -110,7 +107,7 @@ pub fn note(mut event: Event) {
             && last.object == event.object
             && last.user == event.user
     };
-    let mut log = log();
+    let mut log = locked(&LOG);
     let alike = log.entries.iter().take(LOOKED_AT).position(is_alike);
     match alike.and_then(|at| log.entries.remove(at)) {
         Some(entry) => log.entries.push_front(Entry { count: entry.count + 1, last: event, ..entry }),
@@ -125,9 +122,9 @@ pub fn note(mut event: Event) {
 
 /// The newest entries.
 pub fn newest(count: usize) -> Vec<Entry> {
-    log().entries.iter().take(count).cloned().collect()
+    locked(&LOG).entries.iter().take(count).cloned().collect()
 }
 
 pub fn clear() {
-    log().entries.clear();
+    locked(&LOG).entries.clear();
 }

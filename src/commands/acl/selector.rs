@@ -203,6 +203,12 @@ impl Selector {
         self.keys.iter().any(|key| covers(&key.access) && glob::matches(&key.pattern, name, false))
     }
 
+    pub(super) fn may_read(&self, table: TableId, key: Option<&[u8]>) -> bool {
+        let allows = |key| self.allows_key(key, Access { reads: true, writes: false });
+        self.databases.as_ref().is_none_or(|of| of.0.contains(&table.0))
+            && (self.reads_all_keys() || key.is_some_and(allows))
+    }
+
     /// Whether every key may be read, whatever its name.
     fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|key| key.access.reads && key.pattern == "*")

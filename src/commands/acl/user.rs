@@ -170,6 +170,11 @@ impl User {
         User { id: old.id, ..self }
     }
 
+    /// Whether its rules about keys and databases let it read this key, or with None every key of the table.
+    pub fn may_read(&self, table: TableId, key: Option<&[u8]>) -> bool {
+        self.selectors.iter().any(|selector| selector.may_read(table, key))
+    }
+
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }

@@ -4,6 +4,7 @@
 use crate::acl::log::{self, Event};
 use crate::acl::{Refused, User, users};
 use bytes::Bytes;
+use haypile_base::audit::Author;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::TableId;
@@ -58,6 +59,13 @@ impl Caller {
             client: String::from_utf8_lossy(client).into_owned(),
             refused: Vec::new(),
         })
+    }
+
+    /// A script does not know its caller if that has all rights.
+    pub(super) fn author(caller: Option<&Caller>) -> Author {
+        let address =
+            caller.and_then(|of| of.client.split(' ').find_map(|field| field.strip_prefix("addr=")));
+        Author::new(caller.map_or(b"a user with all rights", |of| &of.user.name), address.unwrap_or("?"))
     }
 
     pub fn may(&self, args: &Args<'_>) -> bool {

@@ -5,6 +5,7 @@ use super::{named, other, server_queries, tables};
 use crate::command::{KeyCommand, Spec, flag};
 use crate::script::{Host, LogLevel, Stopped, refusal};
 use bytes::Bytes;
+use haypile_base::audit;
 use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -62,6 +63,8 @@ pub struct TxHost<'h, 's> {
     pub stop: Option<Stop>,
     /// Lines for the log. They are written once the script has run to its end.
     pub lines: Vec<(LogLevel, Vec<u8>)>,
+    /// The same for its FLUSHALL and FLUSHDB.
+    pub flushes: Vec<String>,
     /// None: the script may do everything.
     pub caller: Option<Caller>,
 }
@@ -95,6 +98,11 @@ impl TxHost<'_, '_> {
                 return Err(ClientError::OOM.into());
             }
             (self.checks_full, self.adds) = (false, self.adds || adds);
+            if let Some(what) =
+                audit::flush(spec.name, Some(scope.table)).filter(|what| !self.flushes.contains(what))
+            {
+                self.flushes.push(what);
+            }
         }
         self.tx.in_script = true;
         let look_ups = std::mem::take(&mut self.tx.look_ups);

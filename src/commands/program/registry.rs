@@ -12,13 +12,14 @@ use haypile_base::keyevent::Publication;
 use haypile_base::limits;
 use haypile_base::slot::TableId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
+use haypile_base::util::locked;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
@@ -93,11 +94,6 @@ pub fn receivers(message: &Publication) -> usize {
         .audience
         .get()
         .map_or(0, |audience| audience.receivers(message) + audience.other_nodes().receivers(message))
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The data behind these locks is consistent between any two statements, so poisoning is ignored.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn with_thread_cache<T>(work: impl FnOnce(&mut ThreadCache) -> T) -> T {
@@ -190,12 +186,8 @@ pub fn keep_libraries_in(
     read: impl FnOnce(&mut Libraries, &[u8]) -> Result<(), ClientError>,
 ) -> Result<(), String> {
     let failed = |why: String| format!("reading the functions in {}: {why}", file.display());
-    match std::fs::read(&file) {
-        Ok(content) => {
-            change_libraries(|libraries| read(libraries, &content)).map_err(|error| failed(error.0.into()))?
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed(error.to_string())),
+    if let Some(content) = if_there(std::fs::read(&file)).map_err(|error| failed(error.to_string()))? {
+        change_libraries(|libraries| read(libraries, &content)).map_err(|error| failed(error.0.into()))?;
     }
     // Several nodes in one process, as in tests, share the file of the first.
     REGISTRY.file.get_or_init(|| file);

@@ -16,6 +16,7 @@ use crate::script::{
 };
 use crate::types::dump::decode_libraries;
 use bytes::Bytes;
+use haypile_base::audit::Subject;
 use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -213,6 +214,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         adds: false,
         stop: None,
         lines: Vec::new(),
+        flushes: Vec::new(),
         caller: Caller::parse(args.get(4)),
     };
     let (outcome, flags) = if is_function {
@@ -228,7 +230,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         host.checks_full = script.flags.has(Flags::UNDECLARED);
         (with_engine(|engine| engine.eval(&script, &run, &mut host))?, script.flags)
     };
-    let TxHost { stop, lines, caller, adds, .. } = host;
+    let TxHost { stop, lines, flushes, caller, adds, .. } = host;
     tx.scope.table = table;
     let Some(reply) = reply_of(tx, outcome, stop)? else { return Ok(Reply::Nil) };
     if !tx.in_block {
@@ -239,10 +241,19 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         let full = tx.scope.full.filter(|_| adds || tx.in_block);
         tx.scope.full = full.map(|full| full.far_over.unwrap_or(full));
     }
-    lines.iter().for_each(|(level, line)| log(*level, line));
-    caller.into_iter().for_each(Caller::note_refused);
+    report(&lines, &flushes, caller);
     // As in Redis, what a script has written before an error stays.
     Ok(error_of(&reply).map_or(Reply::Ready(reply), Reply::Error))
+}
+
+/// Writes to the logs what a script has done that has run to its end.
+#[inline]
+fn report(lines: &[(LogLevel, Vec<u8>)], flushes: &[String], caller: Option<Caller>) {
+    lines.iter().for_each(|(level, line)| log(*level, line));
+    for what in flushes {
+        Caller::author(caller.as_ref()).record(Subject::Keys, &format!("{what} in a script"));
+    }
+    caller.into_iter().for_each(Caller::note_refused);
 }
 
 /// The reply of a script that has run to its end. None if it lacks keys, and its transaction goes on to find more.

@@ -2,6 +2,7 @@
 //! setting, its starts and its shutdown there, and the cluster leader takes the steps.
 
 use super::Cluster;
+use crate::common::blocking::blocking;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Rebalance;
 use haypile_base::slot::set::{self, TableSlots};
@@ -138,8 +139,7 @@ async fn due(
         return Ok(due);
     }
     let (map, known, balancer) = (map.clone(), known.clone(), balancer.clone());
-    let due = tokio::task::spawn_blocking(move || balancer.due(&map, &known)).await;
-    let due = due.map_err(|error| error.to_string())?;
+    let due = blocking(move || Ok(balancer.due(&map, &known))).await?;
     cluster.balancing.due.set(Some((version, due)));
     Ok(due)
 }

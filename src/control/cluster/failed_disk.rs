@@ -6,6 +6,7 @@
 use super::Cluster;
 use crate::common::cores::Cores;
 use crate::slots::to_shard;
+use haypile_base::invariant;
 use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_cluster::map::Map;
@@ -116,6 +117,10 @@ async fn step(cluster: &Cluster) -> Result<(), String> {
     to_shard::tidy(cores).await;
     cores.sync_logs().await;
     cluster.persist().await?;
+    invariant!(
+        cluster.stored.borrow().whole != cluster.boot_id,
+        "a node whose copies begin empty does not vote as complete"
+    );
     change.place(next).await?;
     tracing::info!(slots = set::shown(&slots), "slots of a failed disk are copied to the other disks");
     drop(change);

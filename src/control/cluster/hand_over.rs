@@ -1,15 +1,15 @@
 //! Leader transfer: hands slots to a node that has caught up, by writing a new map.
 
-use super::{Cluster, balancing};
-use crate::slots::moves::ClusterControl;
+use super::{Cluster, balancing, state_file};
+use crate::slots::moves::{ClusterControl, Outcome};
 use crate::slots::steps::MoveFailure;
 use haypile_base::clock::{boot_ms, now_ms};
-use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
+use haypile_base::{invariant, sometimes};
 use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
 use haypile_cluster::entries::{MAP, PLACEMENT_REQUESTS, from_json};
 use haypile_cluster::layout;
@@ -20,7 +20,6 @@ use haypile_cluster::orders::{Order, give};
 use haypile_cluster::requests::{Move, PlacementRequests};
 use haypile_io::peer::PeerNode;
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +28,7 @@ impl ClusterControl for Cluster {
         let (stored, to) = (self.stored.borrow(), String::from_utf8_lossy(to));
         let map = stored.map.as_ref().ok_or("the cluster has no map yet")?;
         layout::may_move(map, table, slots)?;
-        slots.iter().try_for_each(|slot| members_with(map, (table, *slot), &to).map(drop))
+        slots.iter().try_for_each(|slot| group_to_hand_over(map, (table, *slot), &self.id, &to).map(drop))
     }
 
     fn has_only_copy(&self, (table, slots): (TableId, &SlotSet)) -> bool {
@@ -40,18 +39,11 @@ impl ClusterControl for Cluster {
         stored.map.as_ref().is_some_and(|map| map.groups().any(|(group, of)| is_alone(group, of)))
     }
 
-    fn move_copies<'r>(
-        self: Rc<Self>,
-        slots: (TableId, &'r SlotSet),
-        to: &'r Peer,
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+    fn move_copies<'r>(self: Rc<Self>, slots: (TableId, &'r SlotSet), to: &'r Peer) -> Outcome<'r, String> {
         Box::pin(async move { move_copies(&self, slots, to).await })
     }
 
-    fn keep_copies<'r>(
-        self: Rc<Self>,
-        (table, slots): (TableId, &'r SlotSet),
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+    fn keep_copies<'r>(self: Rc<Self>, (table, slots): (TableId, &'r SlotSet)) -> Outcome<'r, String> {
         Box::pin(async move { request_move(&self, (table, slots), &self.id).await })
     }
 
@@ -59,14 +51,11 @@ impl ClusterControl for Cluster {
         self: Rc<Self>,
         slots: (TableId, &'r SlotSet),
         to: &'r NodeId,
-    ) -> Pin<Box<dyn Future<Output = Result<(), MoveFailure>> + 'r>> {
+    ) -> Outcome<'r, MoveFailure> {
         Box::pin(async move { hand_over(&self, slots, to).await })
     }
 
-    fn leave_to_operator<'r>(
-        self: Rc<Self>,
-        slots: &'r SlotSet,
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>> {
+    fn leave_to_operator<'r>(self: Rc<Self>, slots: &'r SlotSet) -> Outcome<'r, String> {
         self.stored.borrow_mut().placed_by_hand.extend(slots);
         Box::pin(async move { self.persist().await })
     }
@@ -86,14 +75,23 @@ impl ClusterControl for Cluster {
     }
 }
 
-/// The members of a slot's group once `primary` leads it. Fails if that node is not a member.
-fn members_with(map: &Map, (table, slot): (TableId, Slot), primary: &str) -> Result<Vec<String>, String> {
+/// The group of a slot. Fails unless `from` is its primary, and `to` a member.
+fn group_to_hand_over<'m>(
+    map: &'m Map,
+    (table, slot): (TableId, Slot),
+    from: &str,
+    to: &str,
+) -> Result<&'m ReplicaGroup, String> {
     if map.groups().all(|(group, _)| group.table != table) {
         return Err(format!("table {} has been removed", table.0));
     }
     let group = map.group(table, slot);
-    match group.has(primary) {
-        true => Ok(group.members.clone()),
+    // An election may have come during the move. The roles follow its map only when the move has ended.
+    if group.primary != from {
+        return Err(format!("slot {} has another primary by now", slot.0));
+    }
+    match group.has(to) {
+        true => Ok(group),
         false => Err(format!("it has no copy of slot {}: slots move between their copies", slot.0)),
     }
 }
@@ -160,9 +158,9 @@ async fn hand_over(
     let mut changed = ChangedGroups::new();
     for slot in slots {
         let slot = (table, *slot);
-        let (members, group) = (members_with(&map, slot, &to)?, map.group(slot.0, slot.1));
+        let group = group_to_hand_over(&map, slot, &cluster.id, &to)?;
         let (primary, start, since_ms) = (to.clone(), start.clone(), now_ms());
-        changed.insert(slot, ReplicaGroup { members, primary, start, since_ms, ..group.clone() });
+        changed.insert(slot, ReplicaGroup { primary, start, since_ms, ..group.clone() });
     }
     // This node may delete its copy as soon as the target is the primary, so the target must have synced its
     // logs.
@@ -170,18 +168,20 @@ async fn hand_over(
     synced.map_err(|_| "its disk takes too long".to_owned())??;
     let next = next_epoch(&*cluster.registry, &map).await?;
     let moved = set::of(changed.keys().copied());
-    commit(cluster, &map, next, changed).await?;
+    commit(cluster, &map, next, changed, &TableSlots::new()).await?;
     balancing::pin_soon(cluster, moved, to);
     Ok(())
 }
 
 /// Writes the next map, which changes slots of which this node is the primary. These slots stay paused until
 /// `end_hand_over`. The epoch and the revision come from `next_epoch`.
+/// `on_majority`: the slots of which most of the next members are known to have all records.
 pub async fn commit(
     cluster: &Rc<Cluster>,
     map: &Map,
     (epoch, before): (u32, MapRevision),
     mut changed: ChangedGroups,
+    on_majority: &TableSlots,
 ) -> Result<(), MoveFailure> {
     // Where this node stays the primary, it keeps its term.
     let others = changed.values_mut().filter(|group| group.primary != cluster.id);
@@ -194,19 +194,31 @@ pub async fn commit(
         // The promise below would be about an old map, and no later map would void it.
         return Err("the map has changed".to_owned().into());
     }
+    invariant!(cluster.moves.changes.are_paused(&slots), "slots are paused while their group changes");
+    invariant!(cluster.giving.borrow().is_empty(), "the last hand-over has ended");
+    invariant!(
+        set::each(&slots).all(|(table, slot)| map.group(table, slot).primary == cluster.id),
+        "only their primary hands slots over"
+    );
+    invariant!(
+        changed.iter().all(|(name, new)| map.group(name.0, name.1).copies().any(|of| *of == new.primary)),
+        "slots go only to a node with a copy"
+    );
     // The registry may be slow, and the other slots must be served meanwhile.
     cluster.giving.borrow_mut().clone_from(&slots);
     let call = VoteRequest { epoch: map.epoch(), against: cluster.id.clone(), start: own, slots };
-    cluster.member.borrow_mut().promise(call);
+    cluster.member.borrow_mut().promise(call.clone());
     cluster.renew();
     cluster.persist().await.map_err(MoveFailure::Unknown)?;
-    let next = map.with(epoch, &changed);
+    let next = map.with(epoch, &changed).confirmed(on_majority);
     let is_whole = |table: &TableId| map.is_single(*table) && map.groups_of(*table).count() == 1;
     invariant!(
         map.tables().filter(is_whole).all(|table| layout::collector(&next, table).is_none()),
         "only an election splits a table with the layout single"
     );
     let event = cluster.event(describe(map, &changed, |node| cluster.address_of(node)));
+    invariant!(state_file::binds(&cluster.cores.node.data_dir, &call), "slots are given up on disk first");
+    sometimes!(SlotsGivenUp);
     if let Err(why) = write(&*cluster.registry, before, &next, event).await {
         return Err(match goes_on(cluster, map, &changed).await {
             true => MoveFailure::Before(why),
@@ -246,4 +258,18 @@ async fn goes_on(cluster: &Rc<Cluster>, before: &Map, changed: &ChangedGroups) -
         cluster.adopt_map(map);
     }
     goes_on
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_primary_that_was_replaced_hands_nothing_over() {
+        let nodes = ["a", "b", "c"].map(|id| (id.to_owned(), id.to_owned()));
+        let (map, slot) = (Map::first(3, 3, &nodes, 0), (TableId(0), Slot(0)));
+        let group = group_to_hand_over(&map, slot, "a", "c").unwrap();
+        let elected = ReplicaGroup { primary: "b".into(), epoch: 2, ..group.clone() };
+        assert!(group_to_hand_over(&map.with(2, &[(slot, elected)].into()), slot, "a", "c").is_err());
+    }
 }

@@ -2,6 +2,8 @@
 
 use super::{Cluster, ask_on, to_its_end};
 use haypile_base::clock::boot_ms;
+use haypile_base::limits::clients::SHARE_EVERY;
+use haypile_base::meter;
 use haypile_cluster::entries::to_json;
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
@@ -52,6 +54,17 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
         cluster.show_view();
         // The sender lives as long as the process.
         let _ = timeout(EVERY, changed.changed()).await;
+    }
+}
+
+/// Shares `client_limits` with the nodes whose heartbeats arrive. Runs until the process ends.
+pub async fn share_limits(cluster: Rc<Cluster>) {
+    loop {
+        let since_ms = boot_ms();
+        sleep(SHARE_EVERY).await;
+        let (member, now_ms) = (cluster.member.borrow(), boot_ms());
+        let others: Vec<_> = member.heartbeats(now_ms).map(|heartbeat| &heartbeat.uses).collect();
+        cluster.uses.replace(meter::share(&others, now_ms - since_ms));
     }
 }
 

@@ -6,7 +6,7 @@
 use super::{Cluster, planning};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
-use haypile_base::sometimes;
+use haypile_base::{invariant, sometimes};
 use haypile_cluster::change::{describe, next_epoch, write};
 use haypile_cluster::election::{Vote, choose};
 use haypile_cluster::entries::{
@@ -19,6 +19,7 @@ use haypile_cluster::member::{Heartbeat, VoteRequest};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
 use haypile_cluster::topology::Topology;
+use haypile_cluster::voters::slots_needing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -81,10 +82,7 @@ impl Manager {
         if is_bound && failed.is_ok() {
             // Some nodes have made promises to an election that failed. A new map releases them.
             sometimes!(FailedElectionVoided);
-            let (epoch, before) = next_epoch(&*cluster.registry, &map).await?;
-            let next = map.with(epoch, &ChangedGroups::new());
-            write(&*cluster.registry, before, &next, None).await?;
-            return cluster.learn(next).await;
+            return cluster.change_map(&map, &ChangedGroups::new()).await;
         }
         self.lines = planning::replan(cluster, found, &map).await?;
         failed
@@ -93,8 +91,7 @@ impl Manager {
     async fn leads(&mut self, cluster: &Cluster, found: &All) -> std::io::Result<bool> {
         let registry = &cluster.registry;
         // A node that hears fewer than half of the others cannot run elections, so it steps down.
-        let hears_few = 2 * cluster.heartbeat().silent.len() > cluster.stored.borrow().nodes.len();
-        if self.lease.is_some() && hears_few {
+        if self.lease.is_some() && hears_few(cluster) {
             self.lease = None;
             self.rests_until_ms = boot_ms() + REST_MS;
         }
@@ -188,6 +185,15 @@ impl Manager {
     }
 }
 
+/// Drained nodes that have been stopped do not count: they stay listed for a while, and may be most of all.
+fn hears_few(cluster: &Cluster) -> bool {
+    let (silent, stored, leaving) =
+        (cluster.heartbeat().silent, cluster.stored.borrow(), cluster.leaving.borrow());
+    let is_empty = |id: &str| stored.map.as_ref().is_some_and(|map| slots_needing(map, id) == 0);
+    let stopped = silent.iter().filter(|id| leaving.contains(*id) && is_empty(id)).count();
+    2 * (silent.len() - stopped) > stored.nodes.len() - stopped
+}
+
 /// The elections that may be due: for slots whose primary is missed by one of its voters, has rebooted, or
 /// has given them up.
 fn due_elections(cluster: &Cluster, map: &Map) -> Vec<VoteRequest> {
@@ -228,6 +234,11 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
         open.get(&group.table).is_some_and(|open| !slots.is_disjoint(open))
     };
     let groups = || map.groups().filter(is_open);
+    invariant!(call.epoch == map.epoch(), "the promises last as long as the map that is replaced");
+    invariant!(
+        groups().all(|(group, _)| group.primary == call.against && group.start == call.start),
+        "the voters await the end of the lease of the primary that is replaced: {call:?}"
+    );
     let alive: BTreeSet<String> =
         cluster.member.borrow().heartbeats(boot_ms()).map(|heartbeat| heartbeat.from.clone()).collect();
     let voters: BTreeSet<&String> = groups().flat_map(|(group, _)| group.voters()).collect();
@@ -253,6 +264,7 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
     if chosen.is_empty() {
         return Err(format!("too few have voted for a primary of slots {slots}"));
     }
+    sometimes!(VotesCollected);
     let next = map.with(epoch, &chosen);
     let event =
         cluster.event(format!("election: {}", describe(map, &chosen, |node| cluster.address_of(node))));
@@ -296,8 +308,10 @@ pub async fn restore(cluster: &Cluster, found: &All) -> Result<(), String> {
     let revision = |key| found.get(key).map_or(NEW, |there| there.revision);
     let last: u32 = found.get(EPOCH).map_or(Ok(0), |there| from_json("the epoch", &there.value))?;
     let (text, epoch) = (to_json(&map), (last.max(map.epoch()) + LOST_EPOCHS_MAX).to_string());
-    let (unchanged, entries) =
-        ([(MAP, revision(MAP)), (EPOCH, revision(EPOCH))], [(MAP, &*text), (EPOCH, &*epoch)]);
+    let (unchanged, mut entries) =
+        ([(MAP, revision(MAP)), (EPOCH, revision(EPOCH))], vec![(MAP, &*text), (EPOCH, &*epoch)]);
+    let table = Table::rewritten(found.get(TABLE), &map)?;
+    entries.extend(table.as_deref().map(|table| (TABLE, table)));
     // The swap does nothing if another node has changed the map since it was read.
     if cluster.registry.swap(&unchanged, &entries, None).await.map_err(|error| error.to_string())? {
         let epoch = map.epoch();

@@ -10,16 +10,17 @@ use crate::slots::change::Change;
 use crate::slots::moves::ClusterControl;
 use crate::slots::steps::MoveFailure;
 use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::progress::size;
-use haypile_cluster::change::{MapRevision, describe, next_epoch, write};
+use haypile_cluster::change::{MapRevision, next_epoch};
 use haypile_cluster::layout::{collector, due};
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
-use haypile_cluster::membership::Alive;
+use haypile_cluster::membership::{Alive, with_witness_apart};
 use haypile_cluster::messages::ClusterRequest;
 use haypile_engine::routing::topology::Pause;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
@@ -112,7 +113,6 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
 /// change, and so do all groups that keep their members.
 fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let (stored, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
-    let own = cluster.roles.assigned().own();
     let Some(map) = &stored.map else { return Vec::new() };
     let replicas = cluster.moves.changes.replicas.nodes();
     // A node with a full or failed disk accepts no records. It must leave the group, or an election hours later
@@ -125,14 +125,11 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let nodes = boot_ids.keys().copied().chain([&*cluster.id]).collect();
     let alive = Alive { nodes, leaving: leaving.iter().map(String::as_str).collect() };
     let mut all: BTreeMap<Vec<String>, ChangedGroups> = BTreeMap::new();
-    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
-        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
-    };
     // Until this node has heard from all others, it may take one for silent. That delays a split table's
     // handover at worst.
     let may_decide =
         |group: &ReplicaGroup| member.is_settled(boot_ms) || collector(map, group.table).is_some();
-    for (group, slots) in map.groups().filter(is_own).filter(|(group, _)| may_decide(group)) {
+    for (group, slots) in own_groups(cluster, map).into_iter().filter(|(group, _)| may_decide(group)) {
         let has_arrived = |node: &str| is_nearly_caught_up(&replicas, node, (group.table, slots));
         // Whatever its disk, a witness that is heard shows that this node is not the one that is cut off.
         let witness = member
@@ -142,7 +139,21 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
         let heard =
             Alive { nodes: alive.nodes.iter().copied().chain(witness).collect(), leaving: BTreeSet::new() };
         let alone = due(map, group, &heard, has_arrived).filter(|next| next.members == [&*cluster.id]);
-        let Some(mut next) = alone.or_else(|| due(map, group, &alive, has_arrived)) else { continue };
+        let confirmed = || may_confirm(map, (group, slots), has_arrived).then(|| group.clone());
+        let apart = |of: &ReplicaGroup| {
+            with_witness_apart(of, &alive, &cluster.places.borrow())
+                .filter(|_| collector(map, of.table).is_none())
+        };
+        // A better witness alone is not worth a pause that would wait for a member.
+        let is_ready =
+            |node: &String| *node == cluster.id || alive.nodes.contains(&**node) && has_arrived(node);
+        let improved =
+            || apart(group).filter(|_| group.next.is_empty() && group.members.iter().all(is_ready));
+        let next = alone.or_else(|| due(map, group, &alive, has_arrived));
+        let Some(mut next) = next.or_else(confirmed).or_else(improved) else { continue };
+        if next.witness != group.witness {
+            next = apart(&next).unwrap_or(next);
+        }
         if let Some(start) = boot_ids.get(&*next.primary) {
             (next.start, next.since_ms) = ((*start).to_owned(), now_ms());
         }
@@ -153,6 +164,28 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     // Transactions on all slots may wait for a lost copy, and would hold up the pauses of the other changes.
     let alone = all.remove(std::slice::from_ref(&cluster.id));
     alone.into_iter().chain(all.into_values()).collect()
+}
+
+/// The groups that this node serves as their primary, sorted by table.
+pub fn own_groups<'m>(cluster: &Cluster, map: &'m Map) -> Vec<(&'m ReplicaGroup, &'m SlotSet)> {
+    let own = cluster.roles.assigned().own();
+    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
+        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
+    };
+    map.groups().filter(is_own).collect()
+}
+
+/// Whether slots that are becoming `majority` are ready for the pause that confirms them. It is that of a change to the
+/// same members.
+fn may_confirm(
+    map: &Map,
+    (group, slots): (&ReplicaGroup, &SlotSet),
+    has_arrived: impl Fn(&str) -> bool,
+) -> bool {
+    let having = group.members.iter().filter(|node| **node == group.primary || has_arrived(node));
+    map.unconfirmed().get(&group.table).is_some_and(|open| !open.is_disjoint(slots))
+        && group.members.len() >= usize::from(map.copies(group.table, 0))
+        && 2 * having.count() > group.members.len()
 }
 
 /// Whether a node lacks only the last records of these slots.
@@ -195,12 +228,12 @@ async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroup
 /// their latches while they wait for the very copy that is being removed.
 async fn continue_alone(cluster: &Cluster, epoch: u32, mut changed: ChangedGroups) -> Result<(), String> {
     let map = map_of(cluster, epoch)?;
-    let (epoch, before) = next_epoch(&*cluster.registry, &map).await?;
     changed.values_mut().for_each(|next| next.start.clone_from(&cluster.boot_id));
-    let next = map.with(epoch, &changed);
-    let event = cluster.event(describe(&map, &changed, |node| cluster.address_of(node)));
-    write(&*cluster.registry, before, &next, event).await?;
-    cluster.learn(next).await
+    invariant!(
+        changed.keys().all(|(table, slot)| map.group(*table, *slot).primary == cluster.id),
+        "only the primary has every record, and may go on alone"
+    );
+    cluster.change_map(&map, &changed).await
 }
 
 /// Gives slots of this node other members or another primary, while commands on them are paused.
@@ -218,6 +251,7 @@ pub async fn change_groups(
         true => replace_members(cluster, epoch, next, changed).await,
         false => Err("commands on these slots take too long to end".to_owned().into()),
     };
+    invariant!(changed.is_err() || cluster.epoch() > epoch, "a node knows the map that it wrote");
     let mut assigned = Ok(());
     if gives && !matches!(changed, Err(MoveFailure::Before(_))) {
         // Change the roles while the slots are still paused. Clients then simply wait, instead of being told
@@ -282,7 +316,8 @@ async fn replace_members(
     let all_have = timeout(limits::SLOT_HOLD_WAIT, have_everything(cluster, &map, &changed)).await;
     all_have.map_err(|_| "the last records take too long to get there".to_owned())?;
     sync_transfer_targets(cluster, &changed).await?;
-    commit(cluster, &map, next, changed).await
+    let slots = set::of(changed.keys().copied());
+    commit(cluster, &map, next, changed, &slots).await
 }
 
 /// Waits until the new members, the next primary and a majority of the next members have all records. If the

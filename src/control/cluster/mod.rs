@@ -20,6 +20,7 @@
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
+//! `invariants.rs` checks the lease, the promises and the map against each other.
 
 mod balancing;
 mod client_ports;
@@ -29,12 +30,14 @@ mod damage;
 pub mod failed_disk;
 mod hand_over;
 mod heartbeats;
+mod invariants;
 mod manager;
 mod membership;
 mod names;
-mod overview;
+pub(crate) mod overview;
 mod planning;
 mod registry;
+pub mod saved;
 mod shard_balance;
 mod shared;
 mod shutdown;
@@ -42,29 +45,29 @@ pub(crate) mod state_file;
 
 use crate::common::cores::Cores;
 use crate::primary::replica_list;
-use crate::primary::replicas::ClusterCopies;
 use crate::slots::moves::Moves;
 use crate::slots::roles::{NewTerms, Roles};
 use copy_rate::CopyRate;
 use haypile_base::clock::boot_ms;
 use haypile_base::config::unsynced;
 use haypile_base::error::ClientError;
-use haypile_base::node_id::NodeId;
+use haypile_base::meter::Uses;
 use haypile_base::resp::reply::Reply as Answer;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
+use haypile_base::sometimes;
 use haypile_base::util::exit;
 use haypile_base::util::secret::Hashed;
-use haypile_base::{invariant, sometimes};
-use haypile_cluster::change::Event;
-use haypile_cluster::copies::slot_copies;
+use haypile_cluster::change::{Event, describe, next_epoch, write};
 use haypile_cluster::election::Vote;
 use haypile_cluster::entries::{from_json, to_json};
+use haypile_cluster::layout::RestrictedTables;
 use haypile_cluster::lease::Lease;
-use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
+use haypile_cluster::map::{AddedTable, ChangedGroups, FIRST, Map, ReplicaGroup};
 use haypile_cluster::member::{Disk, Heartbeat, Member, VoteRequest};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
+use haypile_cluster::placement;
 use haypile_cluster::registry::AnyRegistry;
 use haypile_cluster::roles::LocalNode;
 use haypile_cluster::space::{Sizes, Space};
@@ -129,6 +132,7 @@ pub struct Cluster {
     /// Slots that are paused while their new replica groups are written to the registry.
     giving: RefCell<TableSlots>,
     disk: Cell<Disk>,
+    uses: RefCell<Uses>,
     /// The free space and the slot sizes that this node reports to the registry. None before the first
     /// measurement.
     space: RefCell<Option<Space>>,
@@ -137,6 +141,8 @@ pub struct Cluster {
     copy_rate: RefCell<CopyRate>,
     /// Nodes that are being drained.
     leaving: RefCell<BTreeSet<String>>,
+    /// The machines and racks of all nodes.
+    places: RefCell<BTreeMap<String, placement::Node>>,
     /// Why slots do not yet have the members that the map asks for.
     hindrances: RefCell<Vec<String>>,
     /// The nodes whose version does not know the cluster's tables, or their layouts. They take no part,
@@ -184,10 +190,12 @@ impl Cluster {
             unserved: RefCell::default(),
             giving: RefCell::default(),
             disk: Cell::default(),
+            uses: RefCell::default(),
             space: RefCell::default(),
             sizes: RefCell::default(),
             copy_rate: RefCell::default(),
             leaving: RefCell::default(),
+            places: RefCell::default(),
             hindrances: RefCell::default(),
             outsiders: RefCell::default(),
             changed: watch::channel(()).0,
@@ -199,7 +207,7 @@ impl Cluster {
         registry::show_nodes(&cluster);
         cluster.note_own_ports();
         cluster.show_view();
-        cluster.count_copies();
+        copies::count(&cluster);
         cluster.name_tables();
         cluster.renew();
         let decides = moves.cluster.set(cluster.clone());
@@ -222,6 +230,7 @@ impl Cluster {
 
     async fn answer_to(self: &Rc<Self>, request: ClusterRequest) -> Result<ClusterResponse, String> {
         let epoch = self.epoch();
+        let heard = |yes| ClusterResponse::Heard { yes, epoch, hangs: false };
         Ok(match request {
             ClusterRequest::Beat(heartbeat) if self.outsiders.borrow().contains(&heartbeat.from) => {
                 return Err("this cluster has tables, which that version does not know".into());
@@ -237,11 +246,7 @@ impl Cluster {
             ClusterRequest::Would(call) => {
                 // Its vote counts only together with all others, and a failed election stops the slots for a while.
                 let is_in_vain = failed_disk::has_lost_records(self) && !self.heartbeat().silent.is_empty();
-                ClusterResponse::Heard {
-                    yes: !is_in_vain && self.may_vote(&call).is_ok(),
-                    epoch,
-                    hangs: false,
-                }
+                heard(!is_in_vain && self.may_vote(&call).is_ok())
             }
             ClusterRequest::Vote(call) => {
                 let own = self.clone();
@@ -250,13 +255,11 @@ impl Cluster {
             ClusterRequest::Map => ClusterResponse::Map(self.stored.borrow().map.clone()),
             ClusterRequest::Sync => {
                 self.cores.sync_logs().await;
-                ClusterResponse::Heard { yes: true, epoch, hangs: false }
+                heard(true)
             }
             ClusterRequest::Has => ClusterResponse::Has(self.id.clone(), self.vote(|_, _| true).await),
             ClusterRequest::Clients => ClusterResponse::Clients(overview::clients::own(self).await),
-            ClusterRequest::Is(process) => {
-                ClusterResponse::Heard { yes: process == self.process, epoch, hangs: false }
-            }
+            ClusterRequest::Is(process) => heard(process == self.process),
         })
     }
 
@@ -330,13 +333,9 @@ impl Cluster {
         let groups = stored.map.iter().flat_map(Map::groups).map(|(group, _)| group);
         let is_voter = |group: &&ReplicaGroup| group.voters().any(|voter| *voter == self.id);
         let copied = groups.filter(|group| is_voter(group) && group.primary != self.id);
-        let mut misses: Vec<String> = copied
-            .map(|of| &of.primary)
-            .filter(|of| !member.has_granted_lease(of, now_ms))
-            .cloned()
-            .collect();
-        misses.sort();
-        misses.dedup();
+        let primaries: BTreeSet<&String> = copied.map(|group| &group.primary).collect();
+        let misses =
+            primaries.into_iter().filter(|of| !member.has_granted_lease(of, now_ms)).cloned().collect();
         let heard: BTreeSet<&str> = member.heartbeats(now_ms).map(|heartbeat| &*heartbeat.from).collect();
         let silent =
             stored.nodes.keys().filter(|id| **id != self.id && !heard.contains(&***id)).cloned().collect();
@@ -351,6 +350,7 @@ impl Cluster {
             silent,
             disk: self.disk.get(),
             map: None,
+            uses: self.uses.borrow().clone(),
         }
     }
 
@@ -366,6 +366,7 @@ impl Cluster {
     /// positions.
     async fn cast_vote(&self, call: VoteRequest) -> Result<Vote, String> {
         self.may_vote(&call)?;
+        let epoch = self.epoch();
         sometimes!(VoteAfterPowerCut, self.stored.borrow().whole != self.boot_id);
         self.member.borrow_mut().promise(call.clone());
         self.renew();
@@ -373,8 +374,11 @@ impl Cluster {
         // Wait even if the roles look right, because a change that began before this promise may be about to
         // replace them.
         self.align_after_others().await?;
-        invariant!(state_file::binds(&self.cores.node.data_dir, &call), "a vote's promise is on disk first");
-        Ok(self.vote(|table, slot| set::holds(&call.slots, table, slot)).await)
+        invariants::check_vote(self, &call, epoch);
+        let mut vote = self.vote(|table, slot| set::holds(&call.slots, table, slot)).await;
+        // In a map that this node lacks, a table may have become `majority`.
+        vote.lossy |= call.epoch > self.epoch() && self.stored.borrow().whole != self.boot_id;
+        Ok(vote)
     }
 
     /// This node's positions for the slots that `is_asked` selects.
@@ -384,12 +388,15 @@ impl Cluster {
         for at in positions.iter().filter(|at| is_asked(at.table, at.slot) && !failed.contains(&at.slot)) {
             asked.entry(at.table).or_default().push((at.slot.0, at.term, at.index));
         }
+        Vote { damaged: damage::for_vote(self), ..Vote::new(self.boot_id.clone(), self.is_lossy(), asked) }
+    }
+
+    /// Whether this node may lack records that it has acknowledged.
+    fn is_lossy(&self) -> bool {
         let rebooted = self.stored.borrow().whole != self.boot_id;
         // If writes do not wait for replicas, the last ones may be lost anyway.
         let was_unsynced = || unsynced::may_have_run(&self.cores.config(), &self.stored.borrow().whole);
-        let is_lossy = rebooted && self.cores.consensus_level() > 0 && was_unsynced()
-            || failed_disk::has_lost_records(self);
-        Vote { damaged: damage::for_vote(self), ..Vote::new(self.boot_id.clone(), is_lossy, asked) }
+        rebooted && self.cores.consensus_level() > 0 && was_unsynced() || failed_disk::has_lost_records(self)
     }
 
     async fn persist(&self) -> Result<(), String> {
@@ -410,6 +417,15 @@ impl Cluster {
                 tracing::warn!(why, "this node does not do yet what the cluster's map says");
             }
         });
+    }
+
+    /// Writes the map that follows `map` by these changes, and applies it.
+    async fn change_map(&self, map: &Map, changed: &ChangedGroups) -> Result<(), String> {
+        let (epoch, before) = next_epoch(&*self.registry, map).await?;
+        let next = map.with(epoch, changed);
+        let event = self.event(describe(map, changed, |node| self.address_of(node)));
+        write(&*self.registry, before, &next, event).await?;
+        self.learn(next).await
     }
 
     /// Adopts and applies a map, if it is newer.
@@ -436,12 +452,14 @@ impl Cluster {
     }
 
     fn adopt_map(&self, map: Map) {
-        invariant!(map.epoch() > self.epoch(), "the epoch of a node's map only rises");
+        invariants::check_new_map(self, &map);
         self.member.borrow_mut().note_map(map.epoch());
         {
             let stored = &mut *self.stored.borrow_mut();
             let joined = stored.map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
             set::each(&joined).for_each(|(table, slot)| set::add(&mut stored.dropped, table, &[slot].into()));
+            let surplus = stored.map.as_ref().map(|before| before.surplus_of(&self.id, &map));
+            stored.dropped = set::union(&stored.dropped, &surplus.unwrap_or_default());
             for wanted in [map.joined_by(&self.id), map.copied_by(&self.id)] {
                 stored.dropped = set::without(&stored.dropped, &wanted);
             }
@@ -450,7 +468,7 @@ impl Cluster {
         // Some slots may have another primary now.
         self.show_view();
         self.renew();
-        self.count_copies();
+        copies::count(self);
         self.name_tables();
         let cores = self.cores.clone();
         // The cores disconnect clients whose table is gone or has a new password.
@@ -466,33 +484,6 @@ impl Cluster {
             Some(NamedTable { name: added.name.clone(), number: added.number, password })
         };
         users::change(|users| users.set_tables(stored.map.iter().flat_map(Map::added).filter_map(named)));
-    }
-
-    /// Tells the links which nodes are primaries, the quorum whose acknowledgements count for `consensus-level`,
-    /// and the cores which slots have the same replicas.
-    fn count_copies(&self) {
-        let stored = self.stored.borrow();
-        let (mut copies, mut primaries) = (ClusterCopies::default(), BTreeMap::<NodeId, TableSlots>::new());
-        for (group, slots) in stored.map.iter().flat_map(Map::groups) {
-            if let Ok(node) = group.primary.as_bytes().try_into() {
-                set::add(primaries.entry(node).or_default(), group.table, slots);
-            }
-            for member in group.members.iter().filter(|member| **member != self.id) {
-                if let Ok(node) = member.as_bytes().try_into() {
-                    set::add(copies.nodes.entry(node).or_default(), group.table, slots);
-                }
-            }
-        }
-        let added = stored.map.iter().flat_map(Map::added);
-        copies.levels = added.map(|added| (added.number, added.level())).collect();
-        self.cores.status.slot_copies().set(stored.map.as_ref().and_then(slot_copies));
-        drop(stored);
-        let level = copies.levels.values().copied().max().unwrap_or(0);
-        self.cores.published.set_tables_level(level as u32);
-        let others = primaries.iter().filter(|(node, _)| node[..] != *self.id.as_bytes());
-        let others = others.fold(TableSlots::new(), |all, (_, slots)| set::union(&all, slots));
-        self.moves.changes.replicas.set_copies(copies, &others);
-        self.roles.primaries.set(primaries);
     }
 
     /// The roles that follow from the map and the promises.
@@ -533,7 +524,7 @@ impl Cluster {
     async fn align(&self) -> Result<(), String> {
         let epoch = self.epoch();
         self.renew();
-        let has_new_layout = self.single_tables() != *self.moves.changes.single_tables.borrow();
+        let has_new_layout = self.restricted() != *self.moves.changes.restricted.borrow();
         if self.wanted() != *self.roles.assigned() || self.new_address().is_some() || has_new_layout {
             self.align_after_others().await?;
         }
@@ -549,9 +540,8 @@ impl Cluster {
         Ok(())
     }
 
-    fn single_tables(&self) -> BTreeSet<TableId> {
-        let stored = self.stored.borrow();
-        stored.map.iter().flat_map(|map| map.tables().filter(|table| map.is_single(*table))).collect()
+    fn restricted(&self) -> RestrictedTables {
+        self.stored.borrow().map.as_ref().map(RestrictedTables::of).unwrap_or_default()
     }
 
     /// Publishes the epochs for CLUSTER INFO and related commands.
@@ -579,8 +569,7 @@ impl Cluster {
         }
         let (now, next) = (self.roles.assigned(), self.wanted());
         // The cores learn of layouts together with the roles, because the old roles may split a table.
-        let had_others =
-            self.moves.changes.single_tables.replace(self.single_tables()) != self.single_tables();
+        let had_others = self.moves.changes.restricted.replace(self.restricted()) != self.restricted();
         if next == *now {
             if had_others {
                 change.announce_again().await;
@@ -646,6 +635,7 @@ impl Cluster {
         let served = [&own, &*taking].into_iter().filter(|slots| !slots.is_empty());
         let until_ms = served.map(|slots| self.lease_for(slots));
         let until_ms = if is_undecided { 0 } else { until_ms.min().unwrap_or(u64::MAX) };
+        invariants::check(self, &own, until_ms);
         self.cores.published.set_lease(until_ms);
     }
 

@@ -1,7 +1,9 @@
 //! Measures this node, and publishes what it knows about its cluster (`haypile_cluster::overview`).
 
+mod audit;
 pub(super) mod clients;
 mod presence;
+pub mod top;
 
 use super::{Cluster, damage};
 use haypile_base::clock::boot_ms;
@@ -97,16 +99,12 @@ impl Measured {
 /// Runs until the process ends.
 pub async fn measure(cluster: Rc<Cluster>) {
     tokio::task::spawn_local(clients::run(cluster.clone()));
+    tokio::task::spawn_local(top::run(cluster.clone()));
     tokio::task::spawn_local(note_presence(cluster.clone()));
+    tokio::task::spawn_local(audit::run(cluster.clone()));
     let mut slept = 0_u64;
     loop {
-        let mut total = CoreStats::default();
-        for response in cluster.cores.ask_cores(CoreRequest::Stats).await {
-            let CoreResponse::Stats(stats) = response else {
-                unreachable!("cores answer what they are asked")
-            };
-            total.add(&stats);
-        }
+        let total = cluster.cores.stats().await;
         let measured_ms = boot_ms();
         let syncs = cluster.cores.config().appendfsync != Fsync::No;
         cluster.measured.note_work(&total, syncs);
@@ -267,7 +265,7 @@ impl Cluster {
             own: self.id.clone(),
             nodes: stored.nodes.iter().map(seen).collect(),
             map: stored.map.clone(),
-            table: Table::of(&self.cores.config(), slots),
+            table: Table::of(&self.cores.config(), slots).under(stored.map.as_ref()),
             found: self.measured.found.borrow().clone(),
             read_ms: self.measured.read_ms.get(),
             read_error: failed.map(str::to_owned),

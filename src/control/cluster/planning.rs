@@ -9,20 +9,21 @@ use haypile_base::config::Layout;
 use haypile_base::slot::set;
 use haypile_base::util::progress::size;
 use haypile_cluster::balance::ANNOUNCEMENTS;
-use haypile_cluster::change::{Event, EventLog, next_epoch, write};
+use haypile_cluster::change::{Event, EventLog};
 use haypile_cluster::damage::FINDINGS;
 use haypile_cluster::entries::{
     CLIENT_PORTS, EVENTS, Entry, NODES, PLACEMENT_REQUESTS, REPORTS, SILENT, SPACES, silent, time_shown,
     to_json,
 };
 use haypile_cluster::inventory::Inventory;
-use haypile_cluster::map::{Map, ReplicaGroup};
+use haypile_cluster::map::Map;
 use haypile_cluster::member::{Disk, Heartbeat};
 use haypile_cluster::orders::too_many_silent;
 use haypile_cluster::placement::{Node, NodeState};
 use haypile_cluster::plan::{Plan, Step, plan};
 use haypile_cluster::registry::{Found, NEW};
 use haypile_cluster::requests::PlacementRequests;
+use haypile_cluster::voters::{self, describe_drained, slots_needing};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -54,6 +55,12 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
     let outsiders = cluster.outsiders.borrow().clone();
     let too_old = known.entries.iter().filter(|(id, _)| outsiders.contains(*id));
     lines.extend(too_old.map(|(_, entry)| describe_outsider(entry)));
+    // However many nodes are silent: Raft makes this change only with a quorum.
+    if let Some(change) = voters::change(found, (map, &known), &since, now_ms())?
+        && let Err(why) = cluster.registry.change_voters(change).await
+    {
+        lines.push(format!("the registry's voters do not change yet: {why}"));
+    }
     let all = missing.len() + known.nodes.values().filter(|node| node.state == NodeState::There).count();
     if too_many_silent(missing.len(), all) {
         lines.push(format!(
@@ -64,7 +71,8 @@ pub async fn replan(cluster: &Rc<Cluster>, found: &All, map: &Map) -> Result<Vec
         return Ok(lines);
     }
     let requested = planned(map, known.clone()).await?;
-    lines.extend(progress(map, &known, &requested));
+    let votes = |id: &str| voters::votes(found, &cluster.registry.nodes(), id) != Ok(false);
+    lines.extend(progress(map, &known, &requested, votes));
     // A failure of the rebalancing must not keep lost copies from being replaced.
     let stepped = balancing::step(cluster, found, (map, &known), Some(&requested), &mut lines).await;
     match &stepped {
@@ -92,10 +100,7 @@ async fn apply(cluster: &Cluster, map: &Map, plan: &Plan) -> Result<(), String> 
     }
     let slots = set::shown_all(&set::of(plan.changed.keys().copied()));
     tracing::info!(slots, "other nodes are to have slots");
-    let (epoch, before) = next_epoch(&*cluster.registry, map).await?;
-    let next = map.with(epoch, &plan.changed);
-    write(&*cluster.registry, before, &next, None).await?;
-    cluster.learn(next).await
+    cluster.change_map(map, &plan.changed).await
 }
 
 /// Removes the placement requests that are fulfilled or have become impossible.
@@ -136,7 +141,7 @@ async fn note_done(
 }
 
 /// Describes the progress of the placement requests, and what they are waiting for.
-fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
+fn progress(map: &Map, known: &Inventory, plan: &Plan, votes: impl Fn(&str) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
     if !plan.lacking.is_empty() {
         let slots = set::shown_all(&plan.lacking);
@@ -147,14 +152,7 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
         lines.push(format!("slots {slots} wait for space at the node that is to have them"));
     }
     for id in known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id)) {
-        // A node that is no member any more may have the last copy.
-        let is_used =
-            |(group, _): &(&ReplicaGroup, _)| group.voters().chain(group.joining()).any(|node| node == id);
-        let slots: usize = map.groups().filter(is_used).map(|(_, slots)| slots.len()).sum();
-        lines.push(match slots {
-            0 => format!("{} is empty: it can be stopped", known.address(id)),
-            _ => format!("{} is being emptied: {slots} slots still need it", known.address(id)),
-        });
+        lines.push(describe_drained(&known.address(id), slots_needing(map, id), votes(id)));
     }
     for table in map.tables().filter(|table| map.layout(*table) == Layout::Single && !map.is_single(*table)) {
         let count = |steps: &[Step]| steps.iter().filter_map(|step| step.slots.get(&table)).flatten().count();
@@ -163,6 +161,11 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan) -> Vec<String> {
             "table {table} is becoming single: {copies} slots are still to be copied, and {primaries} to get \
              another primary"
         ));
+    }
+    for (table, slots) in map.tables().map(|table| (table, map.slots_to_resize(table))).filter(|of| of.1 > 0)
+    {
+        let copies = map.copies(table, known.copies);
+        lines.push(format!("{slots} slots of table {} are yet to have {copies} copies", table.0));
     }
     if known.wishes.even || !known.wishes.moves.is_empty() {
         let what = if known.wishes.even { "slots are being spread evenly" } else { "slots are being moved" };
@@ -258,6 +261,7 @@ fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms:
 mod tests {
     use super::*;
     use haypile_base::slot::{Slot, TableId};
+    use haypile_cluster::map::ReplicaGroup;
 
     #[test]
     fn a_drained_node_cannot_be_stopped_while_it_has_a_copy_without_being_a_member() {
@@ -275,10 +279,13 @@ mod tests {
             revision: NEW,
         };
         let map = Map::first(4, 1, &[("a:1".to_owned(), "boot".to_owned())], 0);
-        assert_eq!(progress(&map, &known, &Plan::default()), ["b:1 is empty: it can be stopped"]);
+        assert_eq!(progress(&map, &known, &Plan::default(), |_| false), ["b:1 is empty: it can be stopped"]);
         let slot = (TableId(0), Slot(2));
         let group = ReplicaGroup { next: vec!["b:1".into()], ..map.group(slot.0, slot.1).clone() };
         let map = map.with(2, &[(slot, group)].into());
-        assert_eq!(progress(&map, &known, &Plan::default()), ["b:1 is being emptied: 1 slots still need it"]);
+        assert_eq!(
+            progress(&map, &known, &Plan::default(), |_| false),
+            ["b:1 is being emptied: 1 slots still need it"]
+        );
     }
 }

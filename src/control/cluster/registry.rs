@@ -4,9 +4,10 @@
 
 use super::manager::{self, Manager};
 use super::{
-    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, damage, failed_disk, heartbeats, membership, overview,
-    shard_balance, shared,
+    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, heartbeats, membership,
+    overview, shard_balance, shared,
 };
+use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
 use haypile_base::paging;
 use haypile_base::slot::set::{self, TableSlots};
@@ -20,6 +21,7 @@ use haypile_cluster::map::{FIRST, Map};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
 use haypile_cluster::topology::Topology;
+use haypile_cluster::voters;
 use haypile_io::peer::{CONNECT_WAIT, PeerNode, is_own_address};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -61,6 +63,7 @@ struct Poller {
 pub async fn run(cluster: Rc<Cluster>) {
     cluster.is_ready.set(true);
     tokio::task::spawn_local(membership::run(cluster.clone()));
+    tokio::task::spawn_local(heartbeats::share_limits(cluster.clone()));
     tokio::task::spawn_local(shard_balance::run(cluster.clone()));
     tokio::task::spawn_local(failed_disk::run(cluster.clone()));
     let (mut changed, mut failing) = (cluster.changed.subscribe(), None::<String>);
@@ -99,6 +102,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         if failed.is_some() {
             cluster.shared.note_polled();
         }
+        copies::follow_first_table(&cluster).await;
         poller.start_heartbeats();
         poller.lapsed = cluster.note_lapsed();
         if let Err(why) = cluster.align().await {
@@ -121,11 +125,16 @@ pub async fn run(cluster: Rc<Cluster>) {
     }
 }
 
-/// Tells the cores which other nodes there are, and whether all take part in distributed transactions.
+/// Tells the cores which other nodes there are, and whether all take part in distributed transactions. Tells the
+/// registry too, which finds its leader through them.
 pub(super) fn show_nodes(cluster: &Cluster) {
+    let stored = cluster.stored.borrow();
+    if !stored.cluster.is_empty() {
+        cluster.registry.remember(&stored.cluster, stored.nodes.values().cloned().collect());
+    }
     let nodes = cluster.peers().into_values().collect();
     cluster.cores.status.change(|status| status.nodes = nodes);
-    cluster.cores.published.set_may_distribute(cluster.stored.borrow().distributes);
+    cluster.cores.published.set_may_distribute(stored.distributes);
 }
 
 /// Ends the process, so that the data of two clusters never mixes.
@@ -157,6 +166,7 @@ impl Poller {
         // The ports come before the map, so that cluster clients are never shown slots without them.
         let announced = announced.and(cluster.exchange_ports(&found).await);
         self.learn_nodes(&found).await?;
+        cluster.registry.set_chosen_by(voters::chosen_by(&found)?);
         let map = map?;
         if map.as_ref().map_or(0, Map::epoch) < cluster.epoch() || self.lacks_tables(&found, map.as_ref())? {
             return manager::restore(&cluster, &found).await;
@@ -165,6 +175,7 @@ impl Poller {
         let known = Inventory::read(&found).map(|known| {
             *cluster.leaving.borrow_mut() = known.wishes.drained;
             *cluster.sizes.borrow_mut() = known.sizes;
+            *cluster.places.borrow_mut() = known.nodes;
         });
         let known = known.and(shared::follow(&cluster, &found).await);
         if let Some(map) = map {
@@ -181,8 +192,7 @@ impl Poller {
         let wanted = self.cluster.stored.borrow().map.as_ref().map(Map::topology);
         let Some(wanted) = wanted.filter(|wanted| *wanted != self.topology) else { return Ok(()) };
         let data_dir = self.cluster.cores.node.data_dir.clone();
-        let written = tokio::task::spawn_blocking(move || wanted.write(&data_dir)).await;
-        written.map_err(|error| error.to_string())??;
+        blocking(move || wanted.write(&data_dir)).await?;
         self.topology = wanted;
         Ok(())
     }
@@ -220,6 +230,7 @@ impl Poller {
         let mut lines =
             [self.manager.lines.clone(), membership::shown(&self.cluster), hindrances, of_registry].concat();
         lines.extend(self.cluster.shared.trouble());
+        lines.extend(shared::refused_parameters(&self.cluster));
         lines.extend(self.cluster.missing_ports());
         lines.extend(self.cluster.measured.in_doubt(&self.cluster.address()));
         if !self.lapsed.is_empty() {
@@ -260,11 +271,12 @@ impl Poller {
             weight,
             layout,
             bounds_tables,
+            takes_settings: true,
             distributes,
             pages: paging::with_conditions(|of| of.is_willing()),
             topology,
         };
-        let own = to_json(&own);
+        let own = voters::entry_text(own, cluster.registry.raft_id(), cluster.is_lossy());
         let key = format!("{NODES}{}", cluster.id);
         if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {
             // If two copies of a data directory were started at once, neither saw the other when it joined.
@@ -358,7 +370,11 @@ async fn join(cluster: &Cluster, found: &All) -> Result<bool, String> {
              cluster_clients, which sets crc16, must be the same on all nodes"
         ));
     }
-    if table != own {
+    // This node's map is the newer one if the registry is from a backup.
+    let newest = found.get(MAP).and_then(|map| from_json::<Map>("the map", &map.value).ok());
+    let changed =
+        |table: &Table| table.clone().under(cluster.stored.borrow().map.as_ref()).under(newest.as_ref());
+    if changed(&table) != changed(&own) {
         refuse(&format!(
             "the cluster was made with other settings: {}, here {}",
             to_json(&table),

@@ -2,12 +2,12 @@
 //!
 //! Slots that no replica can take over in time stay as they are.
 
-use super::membership::{await_low_lag, change_groups, is_nearly_caught_up};
+use super::membership::{await_low_lag, change_groups, is_nearly_caught_up, own_groups};
 use super::{Cluster, PEER_WAIT, balancing, damage};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::layout::collector;
-use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
+use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -98,15 +98,6 @@ fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
             && !cluster.cores.status.is_silent(&peer.host, peer.port)
     });
     peers.into_keys().collect()
-}
-
-/// The groups that this node serves as their primary, sorted by table.
-fn own_groups<'m>(cluster: &Cluster, map: &'m Map) -> Vec<(&'m ReplicaGroup, &'m SlotSet)> {
-    let own = cluster.roles.assigned().own();
-    let is_own = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
-        group.primary == cluster.id && own.get(&group.table).is_some_and(|own| slots.is_subset(own))
-    };
-    map.groups().filter(is_own).collect()
 }
 
 /// The new replica groups of this node's slots, by their new primary. Each group gets the member that has

@@ -3,6 +3,7 @@
 
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::map::{Map, all_as_text, as_text};
 use haypile_cluster::member::VoteRequest;
@@ -68,16 +69,13 @@ pub fn path(data_dir: &Path) -> PathBuf {
 }
 
 pub fn read(file: &Path) -> Result<ClusterFile, String> {
-    match fs::read(file) {
-        Ok(text) => {
-            let stored: ClusterFile = from_json(&file.display().to_string(), &text)?;
-            match stored.format {
-                FORMAT => Ok(stored),
-                format => Err(format!("{} has format {format}; this program knows {FORMAT}", file.display())),
-            }
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ClusterFile::default()),
-        Err(error) => Err(format!("{}: {error}", file.display())),
+    let Some(text) = if_there(fs::read(file)).map_err(at_path(file))? else {
+        return Ok(ClusterFile::default());
+    };
+    let stored: ClusterFile = from_json(&file.display().to_string(), &text)?;
+    match stored.format {
+        FORMAT => Ok(stored),
+        format => Err(format!("{} has format {format}; this program knows {FORMAT}", file.display())),
     }
 }
 

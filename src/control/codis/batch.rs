@@ -13,6 +13,7 @@ use super::messages::{self, Message, Parts};
 use super::target::{MoveError, Target, has_synced};
 use bytes::Bytes;
 use haypile_base::limits;
+use haypile_base::{invariant, sometimes};
 use haypile_commands::types::dump::{self, HashField};
 use haypile_engine::scheduler::messages::KeyMove;
 use haypile_io::peer::client::{Client, Value};
@@ -101,6 +102,7 @@ impl Batch<'_> {
         if context.failover.is_under_way() {
             return Err(MoveError::Here("this node is failing over".into()));
         }
+        invariant!(!holds_writes.get(), "each hold of the writes is released once");
         // With this flag set, the caller releases the writes even if this future is cancelled.
         holds_writes.set(true);
         context.cores.hold_writes(true).await;
@@ -128,6 +130,8 @@ impl Batch<'_> {
     /// Copies these keys and deletes them here. None if a client has written to one of them, in which case
     /// all are still here.
     async fn attempt(&mut self, names: &[Bytes]) -> Result<Option<u64>, MoveError> {
+        invariant!(!*self.unsynced, "a deletion's outcome is known before keys are read again");
+        invariant!(self.there.address == self.plan.to, "keys go to the node that was named");
         let watch: Vec<&[u8]> =
             [&b"WATCH"[..]].into_iter().chain(names.iter().map(|name| &name[..])).collect();
         self.here.add(&watch);
@@ -154,6 +158,7 @@ impl Batch<'_> {
             let some = &names[next..next + count.max(1)];
             let is_large = sizes[next].is_some_and(|size| size > limits::CODIS_WHOLE_MAX_BYTES);
             let sent = if is_large { self.copy_large(&some[0]).await? } else { self.copy(some).await? };
+            invariant!(sent.len() == some.len(), "it is known of each key whether it was sent");
             present.extend(some.iter().zip(sent).filter(|(_, sent)| *sent).map(|(name, _)| &name[..]));
             next += some.len();
         }
@@ -183,6 +188,7 @@ impl Batch<'_> {
         match deleted? {
             Value::Nil => Ok(None),
             Value::Array(_) => {
+                sometimes!(MovedKeysDeleted);
                 sync_deletions(self.context, self.here, self.plan.timeout).await?;
                 *self.unsynced = false;
                 Ok(Some(present.len() as u64 - 1))
@@ -193,6 +199,13 @@ impl Batch<'_> {
 
     /// Runs the DEL in a transaction. Returns an array if it ran, and nil if a watched key has changed.
     async fn delete(&mut self, command: &[&[u8]]) -> io::Result<Value> {
+        invariant!(
+            command[1..].iter().all(|name| self.unsettled.contains(*name)),
+            "only keys that were sent are deleted"
+        );
+        invariant!(self.there.is_idle() && !self.there.lacks_parts, "the target has all parts of the keys");
+        invariant!(!self.there.has_unsynced, "the target has synced keys before they are deleted here");
+        invariant!(self.deletes.try_lock().is_err(), "a cancellation cannot interrupt a deletion");
         self.here.add(&["MULTI"]);
         self.here.add(command);
         self.here.add(&["EXEC"]);

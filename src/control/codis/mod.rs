@@ -30,6 +30,7 @@ use batch::{Batch, release_writes};
 use bytes::Bytes;
 use haypile_base::clock::steady_ms;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
@@ -235,6 +236,7 @@ impl TableMoves {
             // move.
             return Err(MoveError::IsReplica);
         }
+        self.check(state);
         if self.has_been_replica(context) {
             // The copies that this node had sent no longer matter.
             state.forget_copies();
@@ -256,6 +258,11 @@ impl TableMoves {
         }
         self.end_marks(context, state).await;
         self.under_way.take();
+        invariant!(
+            done.is_err() || !state.unsynced,
+            "keys count as moved only when their deletion is synced"
+        );
+        self.check(state);
         done
     }
 
@@ -464,10 +471,7 @@ impl TableMoves {
         state: &'k mut MoveState,
     ) -> Result<&'k mut Client<UnixStream>, MoveError> {
         // This node closes the connection when it is idle, like that of any client.
-        if state.here.is_none()
-            || state.connected.is_none_or(|since| since.elapsed() > LOCAL_CONNECTION_MAX_AGE)
-        {
-            state.connected = Some(Instant::now());
+        if state.here.as_ref().is_none_or(|(_, since)| since.elapsed() > LOCAL_CONNECTION_MAX_AGE) {
             let (ours, theirs) = connect_here(&context.cores.shared, Session::of_this_node)?;
             context.cores.give(CoreId(0), theirs);
             let mut here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
@@ -476,9 +480,9 @@ impl TableMoves {
             {
                 return Err(MoveError::Here(why));
             }
-            state.here = Some(here);
+            state.here = Some((here, Instant::now()));
         }
-        Ok(state.here.as_mut().expect("made above"))
+        Ok(&mut state.here.as_mut().expect("made above").0)
     }
 
     /// Moves these keys and the others with their tags, in complete groups, until there are `enough` keys.
@@ -529,12 +533,13 @@ impl TableMoves {
                 .await;
         }
         self.here(context, state).await?;
-        let MoveState { here: Some(here), there: Some(there), unsettled, unsynced, .. } = state else {
+        let MoveState { here: Some((here, _)), there: Some(there), unsettled, unsynced, .. } = state else {
             unreachable!("both are connected")
         };
         let (holds_writes, deletes) = (&self.holds_writes, &self.deletes);
         let mut batch = Batch { context, here, there, plan, unsettled, unsynced, holds_writes, deletes };
         let moved = batch.run(groups).await?;
+        invariant!(all.iter().all(|name| !state.unsettled.contains(name)), "no moved key can be rolled back");
         if let Some(tags) = &mut state.tags {
             tags.remove(&all);
         }

@@ -10,6 +10,8 @@ use haypile_base::resp::encode;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{remove_if_there, sync_dir};
+use haypile_base::util::locked;
 use haypile_engine::scheduler::published::WAS_REPLICA_FILE;
 use haypile_io::peer::client::{Client, Value};
 use std::collections::BTreeSet;
@@ -17,7 +19,7 @@ use std::fs::{self, File};
 use std::io::{self, Cursor};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 const NAME: &str = "sent-";
 
@@ -50,7 +52,7 @@ pub async fn note(data_dir: &Path, table: TableId, to: &Peer, names: &[Bytes], a
 fn write(path: &Path, entry: &[u8], afresh: bool) -> io::Result<()> {
     /// A move that was ended may still be writing.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = locked(&ONE_AT_A_TIME);
     let before = fs::metadata(path).map(|file| file.len());
     let end = before.as_ref().map_or(0, |bytes| if afresh { 0 } else { *bytes });
     atomic_file::with_reserve(entry.len(), || {
@@ -60,7 +62,7 @@ fn write(path: &Path, entry: &[u8], afresh: bool) -> io::Result<()> {
         // Remove a partial entry, because nothing after it could be read.
         written.or_else(|error| file.set_len(end).and(Err(error)))
     })?;
-    if before.is_err() { File::open(atomic_file::directory(path))?.sync_all() } else { Ok(()) }
+    if before.is_err() { sync_dir(atomic_file::directory(path)) } else { Ok(()) }
 }
 
 /// The keys in the file, whichever node they were sent to, since a replica may have replaced that node.
@@ -96,9 +98,7 @@ pub fn note_replicating(data_dir: &Path) {
 
 /// Removes the file, once no key has a copy elsewhere that matters.
 pub fn remove(data_dir: &Path, table: TableId) {
-    if let Err(error) = fs::remove_file(path(data_dir, table))
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = remove_if_there(path(data_dir, table)) {
         tracing::warn!(%error, "an old list of keys that were sent to another node stays");
     }
 }

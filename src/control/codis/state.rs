@@ -4,6 +4,7 @@ use super::target::{ClientIdentity, Target};
 use crate::slots::orders::Refused;
 use bytes::Bytes;
 use haypile_base::clock::{now_ms, steady_ms};
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
@@ -50,9 +51,8 @@ pub struct TableMoves {
 /// What one move leaves to the next.
 #[derive(Default)]
 pub struct MoveState {
-    pub here: Option<Client<UnixStream>>,
-    /// When that connection was made.
-    pub connected: Option<Instant>,
+    /// A client connection to this node, and when it was made.
+    pub here: Option<(Client<UnixStream>, Instant)>,
     pub there: Option<Target>,
     /// The last connection on which keys may have been sent.
     pub last_there: Option<ClientIdentity>,
@@ -186,6 +186,26 @@ impl Codis {
 }
 
 impl TableMoves {
+    /// Runs before and after each step of a move.
+    pub(super) fn check(&self, state: &MoveState) {
+        invariant!(self.asked.get() > 0, "a fence waits for every move");
+        invariant!(self.under_way.borrow().is_none(), "no step is abandoned halfway");
+        invariant!(!self.holds_writes.get(), "the writes of clients are held only during a step");
+        invariant!(
+            state.unsettled.is_disjoint(&state.uncopied),
+            "a key with a copy is not marked as having none"
+        );
+        invariant!(
+            state.there.as_ref().is_none_or(Target::is_idle),
+            "a connection on which messages may still arrive is not kept"
+        );
+        invariant!(
+            state.there.as_ref().map(|of| &of.address)
+                == self.connected.borrow().as_ref().map(|of| &of.address),
+            "the status names the target that is connected"
+        );
+    }
+
     pub fn status(&self) -> Reply {
         let connected = self.connected.borrow();
         let Some(Connected { address, times, used_ms, timeout }) = connected.as_ref() else {

@@ -4,6 +4,7 @@ use super::messages::Message;
 use bytes::Bytes;
 use haypile_base::config::{Config, Password};
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
@@ -82,10 +83,11 @@ pub struct Target {
     /// The unacknowledged messages. For a part of a collection, it is the number of elements that the
     /// collection must then have at the target.
     outstanding: VecDeque<Option<u64>>,
+    /// Messages were sent to a haypile node since it last confirmed a sync.
+    pub has_unsynced: bool,
     /// A collection had too few elements, because its first parts expired before the last arrived.
     pub lacks_parts: bool,
     pub answer_wait: Duration,
-    bytes_max: usize,
 }
 
 /// Whether a WAITAOF reply says that the node and this many replicas have everything on disk.
@@ -124,9 +126,9 @@ impl Target {
             is_haypile: false,
             used: Instant::now(),
             outstanding: VecDeque::new(),
+            has_unsynced: false,
             lacks_parts: false,
             answer_wait,
-            bytes_max: limits::CODIS_BYTES,
         };
         let password = password(config);
         if password.is_set() {
@@ -169,8 +171,14 @@ impl Target {
         }
     }
 
+    /// Whether all messages are acknowledged.
+    pub fn is_idle(&self) -> bool {
+        self.outstanding.is_empty()
+    }
+
     /// Sends an ordinary command, and waits for its reply.
     pub async fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, MoveError> {
+        invariant!(self.is_idle(), "no acknowledgement is taken for a command's reply");
         let asking = timeout(self.answer_wait, self.client.ask(words));
         Ok(asking.await.map_err(|_| MoveError::Silent)??)
     }
@@ -184,7 +192,8 @@ impl Target {
     pub async fn send_part(&mut self, message: &Message, size: Option<u64>) -> Result<(), MoveError> {
         self.client.add(message);
         self.outstanding.push_back(size);
-        if self.outstanding.len() >= WINDOW || self.client.unsent_bytes() >= self.bytes_max {
+        self.has_unsynced = self.is_haypile;
+        if self.outstanding.len() >= WINDOW || self.client.unsent_bytes() >= limits::CODIS_BYTES {
             self.acknowledged().await?;
         }
         Ok(())
@@ -245,7 +254,10 @@ impl Target {
             matches!(info, Value::Text(text) if memmem::find(&text, b",state=online,").is_some());
         let (replicas, wait_ms) = (i64::from(has_replica), self.answer_wait.as_millis() / 2);
         match self.ask(&["WAITAOF", "1", &replicas.to_string(), &wait_ms.to_string()]).await? {
-            Value::Array(counts) if has_synced(&counts, replicas) => Ok(()),
+            Value::Array(counts) if has_synced(&counts, replicas) => {
+                self.has_unsynced = false;
+                Ok(())
+            }
             Value::Array(_) => Err(MoveError::Silent),
             other => Err(MoveError::Refused(format!("{other:?}"))),
         }

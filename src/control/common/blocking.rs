@@ -6,3 +6,8 @@ pub async fn blocking<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(run).await;
     done.map_err(|error| error.to_string())?
 }
+
+/// Drops a value whose destructor may block, such as a store.
+pub async fn close(value: impl Send + 'static) -> Result<(), String> {
+    tokio::task::spawn_blocking(|| drop(value)).await.map_err(|error| error.to_string())
+}

@@ -4,16 +4,19 @@
 
 use super::node::NodeInfo;
 use super::placements::Placements;
+use super::split_records::SplitRecords;
 use haypile_base::config::Config;
+use haypile_base::invariant;
 use haypile_base::keyevent::Publication;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
+use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{SlotSet, TableSlots};
-use haypile_base::slot::{CoreId, ShardId, TableId};
+use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::{
     CoreRequest, CoreResponse, LinkId, LogEnd, Message, Replicate, Replicated, ReplicationRequest,
-    SlotPosition, Step,
+    ReplicationSnapshot, SlotPosition, Step, StepDone,
 };
 use haypile_engine::scheduler::published::Published;
 use haypile_engine::shard::stable::StableLsns;
@@ -70,6 +73,7 @@ pub struct Cores {
     /// What INFO and ROLE show.
     pub status: Arc<SharedStatus>,
     pub placements: Placements,
+    pub(crate) split_records: SplitRecords,
     config: RefCell<Arc<Config>>,
     lanes: RefCell<Lanes<LaneMessage>>,
     doorbells: Vec<Doorbell>,
@@ -117,6 +121,7 @@ impl Cores {
     ) -> Cores {
         let Common { published, stable_lsns, shared, status } = common;
         Cores {
+            split_records: SplitRecords::read(&node.data_dir),
             node,
             published,
             stable_lsns,
@@ -218,7 +223,8 @@ impl Cores {
             unreachable!("this is how latches are asked for")
         };
         let (granted, waited) = oneshot::channel();
-        self.latching.borrow_mut().insert(gather.number, granted);
+        let earlier = self.latching.borrow_mut().insert(gather.number, granted);
+        invariant!(earlier.is_none(), "{gather:?} waits for one shard at a time");
         self.step(shard, acquire);
         waited.await.expect("the latch request is answered before it is removed");
     }
@@ -240,10 +246,20 @@ impl Cores {
         let mut answered = BTreeMap::new();
         while answered.len() < shards.len() {
             let (shard, answer) = answers.recv().await.expect("the route is still registered");
+            invariant!(shards.contains(&shard) && !answered.contains_key(&shard), "{shard:?} answers once");
             answered.insert(shard, answer);
         }
         self.end_route(ticket);
         answered.into_values().collect()
+    }
+
+    /// Sends a request to one shard, and waits for its answer.
+    pub async fn ask_one(&self, shard: ShardId, what: Replicate) -> Replicated {
+        let (ticket, mut answers) = self.route();
+        self.ask(ticket, shard, what);
+        let (_, answer) = answers.recv().await.expect("the route is still registered");
+        self.end_route(ticket);
+        answer
     }
 
     /// Positions and log ends of some shards, by shard.
@@ -260,6 +276,33 @@ impl Cores {
     pub async fn all_states(&self) -> impl Iterator<Item = (ShardId, Vec<SlotPosition>, Lsn)> {
         let states = self.states(&self.shards().collect()).await;
         self.shards().zip(states).map(|(shard, (positions, upto))| (shard, positions, upto))
+    }
+
+    /// The shards on which these slots lie.
+    pub fn shards_of<'s>(&self, slots: impl IntoIterator<Item = &'s Slot>) -> BTreeSet<ShardId> {
+        let map = self.node.map();
+        slots.into_iter().map(|slot| map.shard_of(*slot)).collect()
+    }
+
+    /// Snapshots of some shards, by shard. With `hidden`, of the slots that are hidden there.
+    pub async fn snapshots(&self, shards: &BTreeSet<ShardId>, hidden: bool) -> Vec<ReplicationSnapshot> {
+        let snapshot = |answer| match answer {
+            Replicated::Lent(snapshot) => *snapshot,
+            _ => unreachable!("every shard was asked for a snapshot"),
+        };
+        self.ask_these(shards, |_| Replicate::Lend { hidden }).await.into_iter().map(snapshot).collect()
+    }
+
+    /// The sum of all cores' statistics.
+    pub async fn stats(&self) -> CoreStats {
+        let mut total = CoreStats::default();
+        for response in self.ask_cores(CoreRequest::Stats).await {
+            let CoreResponse::Stats(stats) = response else {
+                unreachable!("cores answer what they are asked")
+            };
+            total.add(&stats);
+        }
+        total
     }
 
     /// Positions of all slots that have a record.
@@ -321,19 +364,42 @@ impl Cores {
         "a disk has failed".into()
     }
 
-    /// Waits until all logs are durable up to their current end, except those that have failed.
+    /// Waits until the records that this thread has sent so far are logged, and all logs that work are stable up to
+    /// there. The records may wait long for a flush or for space. A caller that cannot wait for them uses `log_ends`.
     pub async fn sync_logs(&self) {
-        let ends: Vec<(ShardId, Lsn)> =
-            self.all_states().await.map(|(shard, _, upto)| (shard, upto)).collect();
+        let ends = Vec::from_iter(self.all_states().await.map(|(shard, _, upto)| (shard, upto)));
+        self.sync_upto(&ends).await;
+    }
+
+    /// Waits until these logs are stable up to these LSNs. False if one of their disks has failed.
+    pub async fn sync_upto(&self, ends: &[(ShardId, Lsn)]) -> bool {
         while ends.iter().any(|(shard, end)| self.awaits_sync(*shard, *end)) {
             ends.iter().for_each(|(shard, end)| self.stable_lsns.want(*shard, *end));
             self.wake_shards().await;
         }
+        !ends.iter().any(|(shard, _)| self.published.disks.has_failed(*shard))
+    }
+
+    /// Where the logs end now, by shard. The request overtakes records that wait at a shard.
+    pub async fn log_ends(&self) -> Vec<(ShardId, Lsn)> {
+        let mut ends = Vec::new();
+        for response in self.ask_cores(CoreRequest::LogEnds).await {
+            let CoreResponse::LogEnds(of_core) = response else {
+                unreachable!("cores answer what they are asked")
+            };
+            ends.extend(of_core.into_iter().map(|end| (end.shard, Lsn(end.lsn))));
+        }
+        ends.sort_unstable();
+        invariant!(
+            ends.iter().map(|(shard, _)| *shard).eq(self.shards()),
+            "each shard has one core: {ends:?}"
+        );
+        ends
     }
 
     /// Gives every core a turn, and waits a moment.
     pub async fn wake_shards(&self) {
-        self.ask_each(|_| Replicate::Hidden).await;
+        self.log_ends().await;
         sleep(Duration::from_millis(1)).await;
     }
 
@@ -371,6 +437,7 @@ impl Cores {
     /// Holds the writes of all clients, or releases them. They go on once every holder has released them.
     pub async fn hold_writes(&self, hold: bool) {
         let holders = self.write_holders.get();
+        assert!(hold || holders > 0, "only a holder releases writes");
         self.write_holders.set(if hold { holders + 1 } else { holders - 1 });
         self.ask_cores(CoreRequest::HoldWrites(self.write_holders.get() > 0)).await;
     }
@@ -416,6 +483,10 @@ impl Cores {
         let (done, waited) = oneshot::channel();
         let cores = (0..self.node.cores).map(CoreId);
         let ticket = self.next_ticket();
+        invariant!(
+            self.broadcast.borrow().as_ref().is_none_or(|earlier| earlier.done.is_closed()),
+            "the cores are told of one change at a time"
+        );
         *self.broadcast.borrow_mut() = Some(Broadcast { ticket, outstanding: cores.clone().collect(), done });
         cores.for_each(|core| self.send(core, message(ticket)));
         waited.await.expect("there is only one change at a time, and every core confirms it");
@@ -511,6 +582,10 @@ impl Cores {
                 }
             }
             Message::StepDone(done) => {
+                invariant!(
+                    matches!(done, StepDone::Acquired { .. }) || self.published.disks.failed_count() > 0,
+                    "only a failed shard refuses latches to this thread"
+                );
                 let granted = self.latching.borrow_mut().remove(&done.gather().number);
                 // The waiting task may have ended with the process.
                 let _ = granted.expect("every latch request is answered once").send(());
@@ -527,5 +602,38 @@ impl Cores {
             _ => unreachable!("cores send nothing else here"),
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::testing::cores_with_lanes;
+    use haypile_engine::shard::stable::StableLsn;
+
+    #[tokio::test]
+    async fn a_sync_up_to_the_log_ends_waits_behind_no_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cores, mut lanes) = cores_with_lanes(dir.path());
+        let mut stable = StableLsn::new(ShardId(0), cores.stable_lsns.clone(), Lsn::ZERO);
+        // The core answers nothing that is sent to its shard, as when a primary's records wait for a flush.
+        let core = async {
+            for _ in 0..1000 {
+                let mut asked = None;
+                lanes.receive(1, |_, message| asked = Some(message));
+                if let Some(LaneMessage::Message(Message::Ask { ticket, .. })) = asked {
+                    stable.advance(if stable.is_wanted() { Lsn(7) } else { Lsn::ZERO });
+                    let tell = CoreResponse::LogEnds(vec![LogEnd { shard: ShardId(0), lsn: 7 }]);
+                    cores.received(LaneMessage::Message(Message::Tell { ticket, core: CoreId(0), tell }));
+                }
+                sleep(POLL_EVERY).await;
+                cores.flush();
+            }
+        };
+        tokio::select! {
+            is_synced = async { cores.sync_upto(&cores.log_ends().await).await } => assert!(is_synced),
+            () = core => panic!("the sync has not ended"),
+        }
+        assert_eq!(stable.upto(), Lsn(7));
     }
 }

@@ -7,6 +7,7 @@
 
 use super::cores::Cores;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{self, COMMIT_OPS_MAX};
 use haypile_base::resp::args::Span;
@@ -64,6 +65,11 @@ impl MultiShardRecords {
                 unshown.push((shard, batch.stream, batch.lsn));
             }
         }
+        invariant!(!unshown.is_empty(), "some batch will release the latches");
+        invariant!(
+            unshown.iter().all(|(shard, ..)| latched.shards.contains(shard)),
+            "each shard is latched before it shows a part of a record"
+        );
         *self = MultiShardRecords::Showing { _latched: latched, unshown };
         batches
     }
@@ -196,5 +202,7 @@ fn many_names(keys: &[(TableId, Bytes)]) -> LatchTarget {
         Span { start, len: name.len() as u32 }
     };
     let spans: Vec<Span> = keys.iter().map(span).collect();
-    LatchTarget::Set(Arc::new(KeySet::new(table, bytes.into(), spans.into_iter())))
+    let set = KeySet::new(table, bytes.into(), spans.into_iter());
+    invariant!(keys.iter().all(|(table, name)| set.holds(*table, name)), "every key of a record is latched");
+    LatchTarget::Set(Arc::new(set))
 }

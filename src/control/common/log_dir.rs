@@ -1,7 +1,8 @@
 //! Where a shard's log is. That changes when the shard moves to another disk, also under its readers.
 
+use haypile_base::util::locked;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Clones follow the same log.
 #[derive(Clone, Debug)]
@@ -9,16 +10,16 @@ pub struct LogDir(Arc<Mutex<PathBuf>>);
 
 impl LogDir {
     pub fn path(&self) -> PathBuf {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.0).clone()
     }
 
     pub(crate) fn is(&self, path: &Path) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_os_str() == path.as_os_str()
+        locked(&self.0).as_os_str() == path.as_os_str()
     }
 
     /// The new directory must have all that the old one has, and the log must not have grown in it yet.
     pub(crate) fn set(&self, path: PathBuf) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = path;
+        *locked(&self.0) = path;
     }
 }
 

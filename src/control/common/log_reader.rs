@@ -3,6 +3,7 @@
 
 use super::log_dir::LogDir;
 use bytes::{Bytes, BytesMut};
+use haypile_base::invariant;
 use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::primary::{LogCheck, LogRecord, SegmentIndex, SegmentSlot};
@@ -113,19 +114,22 @@ pub fn walk(
         let mut reader = match Reader::open(Arc::new(RealDisk), dir, segment.first) {
             Ok(reader) => reader,
             Err(error) => {
-                show_missing(error, &mut show)?;
+                pass_over(error).map_err(failed)?;
+                show(None)?;
                 continue;
             }
         };
         loop {
             match reader.next(upto) {
                 Ok(Some(record)) => {
+                    invariant!(record.lsn >= next, "no record is shown twice, even after a gap");
                     next = record.lsn.next();
                     show(Some(&record))?;
                 }
                 Ok(None) => return Ok(()),
                 Err(error) => {
-                    show_missing(error, &mut show)?;
+                    pass_over(error).map_err(failed)?;
+                    show(None)?;
                     break;
                 }
             }
@@ -133,14 +137,6 @@ pub fn walk(
         next = next.max(reader.position());
     }
     Ok(())
-}
-
-fn show_missing(
-    error: LogError,
-    show: &mut impl FnMut(Option<&Record<'_>>) -> Result<(), String>,
-) -> Result<(), String> {
-    pass_over(error).map_err(|error| error.to_string())?;
-    show(None)
 }
 
 /// Ignores an error that only means that records are missing, and returns any other.
@@ -257,6 +253,10 @@ impl LogCursor {
                 }
                 Err(error) => return gone(error),
             };
+            invariant!(
+                upto < record.lsn && record.lsn <= published,
+                "only published records are read, in order"
+            );
             upto = record.lsn;
             self.bodies.extend_from_slice(record.body);
             let record = LogRecord {
@@ -269,6 +269,7 @@ impl LogCursor {
             shown += record.memory_bytes();
             show(record);
         }
+        invariant!(reader.position() == upto.next(), "the next read continues right after {upto:?}");
         self.reader = Some(reader);
         Ok(ReadEnd::UpTo(upto))
     }

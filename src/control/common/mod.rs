@@ -12,6 +12,8 @@ pub mod node;
 pub(crate) mod peer_damage;
 pub(crate) mod placements;
 pub(crate) mod relay;
+pub(crate) mod snapshot;
+pub(crate) mod split_records;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod wire;

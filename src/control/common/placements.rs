@@ -3,6 +3,7 @@
 //! A link decides when it begins which shard's log has the records of a slot. So it must not begin while a
 //! move is being committed, and must end after one.
 
+use haypile_base::invariant;
 use std::cell::Cell;
 use tokio::sync::watch;
 
@@ -21,11 +22,13 @@ impl Placements {
 
     /// Counts a new placement, as soon as it is on disk.
     pub fn note_committed(&self) {
+        invariant!(*self.changing.borrow(), "no link begins while a placement is committed");
         self.count.update(|count| count + 1);
     }
 
     pub fn set_changing(&self, changing: bool) {
-        self.changing.send_replace(changing);
+        let was_changing = self.changing.send_replace(changing);
+        invariant!(was_changing != changing, "one placement is committed at a time");
     }
 
     /// Waits until this thread and all cores agree on which shard has each slot.

@@ -10,8 +10,9 @@ use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::published::Published;
 use haypile_engine::shard::stable::StableLsns;
+use haypile_frontend::conn::lane::LaneMessage;
 use haypile_frontend::conn::shared::Shared;
-use haypile_io::runtime::lanes::Mesh;
+use haypile_io::runtime::lanes::{Lanes, Mesh};
 use haypile_io::runtime::sleeper::Sleeper;
 use haypile_storage::binlog::{self, LogOptions, Lsn, RealDisk, Writer};
 use std::cell::RefCell;
@@ -39,6 +40,11 @@ pub fn write_out(writer: &mut Writer) {
 
 /// The `Cores` of a node with one core and one shard, whose threads do not run. Writes wait for one replica.
 pub fn cores(data_dir: &Path) -> Rc<Cores> {
+    cores_with_lanes(data_dir).0
+}
+
+/// Like `cores`, with the lanes through which a test answers in place of the core.
+pub fn cores_with_lanes(data_dir: &Path) -> (Rc<Cores>, Lanes<LaneMessage>) {
     let node = NodeInfo {
         cores: 1,
         hash: SlotHash::Crc16,
@@ -61,10 +67,11 @@ pub fn cores(data_dir: &Path) -> Rc<Cores> {
         shared: Arc::new(Shared::new(1, 1, log_level, false)),
         status: Arc::default(),
     };
-    let lanes = Mesh::new(3, 1).pop().expect("there are three");
+    let mut all = Mesh::new(3, 1);
+    let lanes = all.pop().expect("there are three");
     let doorbells = vec![Sleeper::new().expect("a descriptor is left").doorbell()];
     let config = Config { consensus_level: 1, ..Config::default() };
-    Rc::new(Cores::new(node, common, Arc::new(config), lanes, doorbells))
+    (Rc::new(Cores::new(node, common, Arc::new(config), lanes, doorbells)), all.remove(0))
 }
 
 /// All slots of such a node.

@@ -5,6 +5,7 @@ use super::shard;
 use super::window::{self, LAG_POLL, LAG_WAIT, includes};
 use crate::common::blocking::blocking;
 use crate::hub::Hub;
+use haypile_base::invariant;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_replication::archive::{ArchivedShard, Ranges, ShardCopy, salvaged};
@@ -173,6 +174,10 @@ impl Healing<'_> {
         mut ranges: Ranges,
         wanted: Vec<(SlotPosition, EntryRange)>,
     ) -> Result<Vec<(SlotPosition, RangeCopy)>, String> {
+        invariant!(
+            self.hub.shard_files.try_lock().is_err(),
+            "the shard stays on its disk while its log is linked"
+        );
         if usable_base(self.hub).await? != self.base_ms {
             return Err("it has a newer base by now".into());
         }

@@ -20,6 +20,7 @@ use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::primary::hold::Hold;
 use crate::primary::replicas::Replicas;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::limits::compare::{
     BATCH_BYTES, CATCH_UP_WAIT, HEAL_PAUSE, HOLDS_MS, PAUSE_FACTOR, READ_ATTEMPTS,
@@ -30,7 +31,7 @@ use haypile_engine::scheduler::messages::ReplicationSnapshot;
 use haypile_storage::binlog::Lsn;
 use messages::{Request, Response};
 use other_copy::{OtherCopy, UNEXPECTED};
-use reader::{Reading, SlotDigest, snapshots};
+use reader::{Reading, SlotDigest};
 use results::Results;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -93,8 +94,13 @@ impl Comparer {
         while !damage.get().scrub.is_wanted
             && let Some((shard, slots, bytes)) = self.next_batch(&left).await
         {
+            invariant!(set::meet(&left, &slots), "each batch brings a comparison closer to its end");
             left = set::without(&left, &slots);
             let Outcome { differing, uncompared, error } = self.compare(shard, &slots).await;
+            invariant!(
+                set::count(&set::without(&uncompared, &slots)) == 0,
+                "a slot is counted only in its batch"
+            );
             let compared = set::without(&slots, &uncompared);
             self.results.forget(&self.own(set::without(&compared, &differing)), |_| true);
             damage.change_copies(|now| {
@@ -155,7 +161,7 @@ impl Comparer {
     }
 
     async fn snapshot(&self, shard: ShardId) -> ReplicationSnapshot {
-        snapshots(&self.cores, &[shard].into()).await.pop().expect("one shard was asked")
+        self.cores.snapshots(&[shard].into(), false).await.pop().expect("one shard was asked")
     }
 
     async fn compare(&self, shard: ShardId, slots: &TableSlots) -> Outcome {

@@ -1,6 +1,7 @@
 //! Verifies the files that errors have named, and switches their shards to stores without the damaged ones.
 
 use super::shard::{self, on_store};
+use crate::common::blocking::close;
 use crate::hub::Hub;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::{Repair, Replicate, Replicated};
@@ -111,11 +112,7 @@ impl Containment {
             }
             Stage::Closing(old) => {
                 self.stage = Stage::Closed;
-                on_store(move || {
-                    drop(old);
-                    Ok(())
-                })
-                .await
+                close(old).await
             }
             Stage::Closed => {
                 self.stage = Stage::Closed;
@@ -143,7 +140,7 @@ impl Containment {
 async fn switch(hub: &Hub, shard: ShardId, damaged: Vec<u64>) -> Result<Closing, String> {
     shard::with_files_kept(hub, shard, async |state| {
         let store = on_store(move || state.files.repair(damaged)).await?;
-        match shard::ask(&hub.cores, shard, Replicate::Repair(Repair::Switch(Box::new(store)))).await {
+        match hub.cores.ask_one(shard, Replicate::Repair(Repair::Switch(Box::new(store)))).await {
             Replicated::Switched(old) => Ok(old),
             _ => unreachable!("a shard answers what it is asked"),
         }

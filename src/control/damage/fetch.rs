@@ -3,9 +3,11 @@
 //! The reply is an array: the slot's index and term, the two ends of the part that follows (nil: the end of the slot), and
 //! then the key and the value of each entry.
 
-use super::shard::{self, on_store};
+use super::shard::on_store;
 use crate::common::cores::Cores;
+use crate::common::snapshot::snapshot;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{Slot, TableId};
@@ -41,7 +43,7 @@ pub async fn answer(cores: &Cores, args: &[Bytes]) -> Result<Reply, String> {
     if u32::from(slot.0) >= map.slots() {
         return Err(NO_COPY.into());
     }
-    let snapshot = shard::snapshot(cores, map.shard_of(slot)).await?;
+    let snapshot = snapshot(cores, map.shard_of(slot)).await?;
     let is_meant = |at: &SlotPosition| (at.table, at.slot) == (table, slot);
     let at = snapshot.positions.iter().copied().find(is_meant).filter(|at| at.index > 0).ok_or(NO_COPY)?;
     let RangeCopy { range, entries } = match snapshot.slots.iter().find(|(at, _)| is_meant(at)).copied() {
@@ -55,6 +57,9 @@ pub async fn answer(cores: &Cores, args: &[Bytes]) -> Result<Reply, String> {
         None if cores.node.map().role(table, slot).is_here() => RangeCopy { range, entries: Vec::new() },
         None => return Err(NO_COPY.into()),
     };
+    invariant!(entries.is_sorted_by(|one, next| one.key < next.key), "a copy has each key once, in order");
+    let is_inside = |key: &[u8]| *key >= *range.from && range.to.as_deref().is_none_or(|to| key < to);
+    invariant!(entries.iter().all(|entry| is_inside(&entry.key)), "a copy has only keys of its range");
     let [index, term] = [at.index, at.term].map(|number| Reply::bulk(number.to_string()));
     let head = [index, term, Reply::bulk(range.from), range.to.map_or(Reply::Nil, Reply::bulk)];
     let entries = entries.into_iter().flat_map(|entry| [entry.key, entry.value]).map(Reply::bulk);

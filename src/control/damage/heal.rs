@@ -7,6 +7,7 @@ use super::window::{self, LAG_POLL, LAG_WAIT, includes};
 use crate::cluster::copies::other_copies;
 use crate::hub::Hub;
 use crate::primary::replica_list;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
@@ -136,6 +137,10 @@ async fn tidy(hub: &Hub, shard: ShardId, pass: &mut Option<TimeIndexPass>) -> Re
     shard::with_files_kept(hub, shard, async |state| {
         // No crash may bring back a slot's earlier data.
         shard::sync_log(&hub.cores, shard).await?;
+        invariant!(
+            hub.cores.stable_lsns.upto(shard) >= state.logged,
+            "a slot is emptied for good before its lost ranges are forgotten"
+        );
         // Until a flush, the files still say that slots have these ranges, and `haypile check` calls them damaged.
         if state.damaged.is_empty() && pass.is_none() && !state.files.lost().is_empty() {
             shard::take(&hub.cores, shard, || Repair::Flush).await?;
@@ -143,6 +148,10 @@ async fn tidy(hub: &Hub, shard: ShardId, pass: &mut Option<TimeIndexPass>) -> Re
         let (files, begun) = (state.files, pass.take());
         *pass = on_store(move || {
             files.keep_lost_of(state.generations)?;
+            invariant!(
+                state.damaged.iter().all(|(.., generation)| files.lost().meets(*generation)),
+                "a slot stays damaged until it is healed or salvaged"
+            );
             let rest = files.rebuild_time_index(begun, ROUND_BYTES)?;
             files.remove_healed_files().map(|()| rest)
         })

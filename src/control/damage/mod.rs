@@ -25,6 +25,7 @@ mod window;
 
 pub use command::answer;
 pub use compare::Comparer;
+pub use shard::damaged;
 
 use crate::hub::Hub;
 use std::rc::Rc;

@@ -4,7 +4,9 @@
 //! subscribers learn of it. Its range stays lost until then.
 
 use super::shard::{self, on_store};
+use crate::common::snapshot::snapshot;
 use crate::hub::Hub;
+use haypile_base::invariant;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::{Repair, StoreState};
@@ -42,7 +44,7 @@ async fn losses(hub: &Hub, shard: ShardId, state: &StoreState) -> Result<Vec<Los
     if state.damaged.is_empty() || cores.published.is_replica() {
         return Ok(Vec::new());
     }
-    let (snapshot, map, hash) = (shard::snapshot(cores, shard).await?, cores.node.map(), cores.node.hash);
+    let (snapshot, map, hash) = (snapshot(cores, shard).await?, cores.node.map(), cores.node.hash);
     on_store(move || {
         let (mut near, mut all, _reading) = (files.names_near_damage()?, Vec::new(), snapshot.reading);
         let lost = snapshot.reader.with_snapshot(|view| view.lost().clone());
@@ -103,6 +105,10 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
             shard::take(cores, shard, || Repair::Adopt(whole().collect())).await?;
             // No crash may bring back a broken value, or hide the change from other copies.
             shard::sync_log(cores, shard).await?;
+            invariant!(
+                whole().next().is_none() || cores.stable_lsns.upto(shard) > state.logged,
+                "a stable record tells other copies of the keys that are given up"
+            );
             on_store(move || state.files.give_up(&ranges)).await
         });
         let place = place.await?.display().to_string();

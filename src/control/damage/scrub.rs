@@ -8,13 +8,14 @@ use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::hub::Hub;
 use haypile_base::clock::now_ms;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_storage::store::{FileError, verify_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -66,11 +67,9 @@ pub async fn run(hub: Rc<Hub>, comparer: Rc<Comparer>) {
 
 async fn recall(cores: &Cores) -> Saved {
     let path = cores.node.data_dir.join(FILE);
-    let read = blocking(move || match fs::read_to_string(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => {
-            toml::from_str(&text.map_err(|error| error.to_string())?).map(Some).map_err(|why| why.to_string())
-        }
+    let read = blocking(move || {
+        let text = if_there(fs::read_to_string(path)).map_err(|error| error.to_string())?;
+        text.map(|text| toml::from_str(&text).map_err(|why| why.to_string())).transpose()
     });
     match read.await {
         Ok(Some(saved)) => saved,
@@ -110,6 +109,7 @@ async fn scrub(hub: &Hub, comparer: &Comparer, saved: &mut Saved) -> Result<(), 
         all.extend(files.map(|(number, file)| ((shard.0, number), file)));
     }
     let bytes = |files: &[(_, (PathBuf, u64))]| files.iter().map(|(_, (_, bytes))| bytes).sum::<u64>();
+    invariant!(all.is_sorted_by_key(|(file, _)| *file), "a scrub that is resumed skips no file");
     let (done, left) = all.split_at(all.partition_point(|(file, _)| Some(*file) < saved.next));
     let (mut done_bytes, all_bytes, mut saved_at) = (bytes(done), bytes(&all), Instant::now());
     tracing::info!(

@@ -3,10 +3,10 @@
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::hub::Hub;
-use haypile_base::slot::{ShardId, set};
-use haypile_engine::scheduler::messages::{
-    CoreRequest, Repair, Replicate, Replicated, ReplicationSnapshot, StoreState,
-};
+use haypile_base::invariant;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::{Repair, Replicate, Replicated, StoreState};
 use haypile_storage::store::StoreError;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -15,39 +15,17 @@ use tokio::time::{sleep, timeout};
 
 const POLL_EVERY: Duration = Duration::from_millis(2);
 const STEP_WAIT: Duration = Duration::from_secs(30);
-/// A snapshot waits for earlier records, which may in turn wait for a flush that is being held.
-const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
 
 /// The shards whose disks work.
 pub fn working(cores: &Cores) -> impl Iterator<Item = ShardId> {
     cores.shards().filter(|shard| !cores.published.disks.has_failed(*shard))
 }
 
-pub async fn ask(cores: &Cores, shard: ShardId, request: Replicate) -> Replicated {
-    let mut request = Some(request);
-    let answers = cores.ask_these(&BTreeSet::from([shard]), |_| request.take().expect("one is asked")).await;
-    answers.into_iter().next().expect("one was asked")
-}
-
 /// The answer keeps the shard's store open, so it must not be kept for long.
 pub async fn look(cores: &Cores, shard: ShardId) -> StoreState {
-    match ask(cores, shard, Replicate::Repair(Repair::Look)).await {
+    match cores.ask_one(shard, Replicate::Repair(Repair::Look)).await {
         Replicated::Store(state) => *state,
         _ => unreachable!("a shard answers what it is asked"),
-    }
-}
-
-pub async fn snapshot(cores: &Cores, shard: ShardId) -> Result<ReplicationSnapshot, String> {
-    let (ticket, mut answers) = cores.route();
-    cores.ask(ticket, shard, Replicate::Lend { hidden: false });
-    let answer = timeout(SNAPSHOT_WAIT, answers.recv()).await;
-    cores.end_route(ticket);
-    match answer {
-        _ if cores.published.disks.has_failed(shard) => {
-            Err(format!("the disk of shard {} has failed", shard.0))
-        }
-        Ok(Some((_, Replicated::Lent(snapshot)))) => Ok(*snapshot),
-        _ => Err(format!("shard {} is too busy for a snapshot", shard.0)),
     }
 }
 
@@ -63,34 +41,37 @@ pub async fn with_files_kept<T>(
         if cores.published.disks.has_failed(shard) || cores.shared.stopping.load(Ordering::Acquire) {
             break Err(format!("shard {} has stopped", shard.0));
         }
-        match ask(cores, shard, Replicate::Repair(Repair::Hold)).await {
-            Replicated::Store(state) => break work(*state).await,
+        match cores.ask_one(shard, Replicate::Repair(Repair::Hold)).await {
+            Replicated::Store(state) => {
+                let was_partly_flushed = state.is_partly_flushed;
+                let done = work(*state).await;
+                invariant!(
+                    look(cores, shard).await.is_partly_flushed == was_partly_flushed,
+                    "no flush advances while the files are kept"
+                );
+                break done;
+            }
             _ => sleep(POLL_EVERY).await,
         }
     };
-    ask(cores, shard, Replicate::Repair(Repair::Release)).await;
+    cores.ask_one(shard, Replicate::Repair(Repair::Release)).await;
     done
 }
 
 /// Waits until the shard's log is durable to its end. `Cores::sync_logs` would wait behind the records of a primary, and
 /// those for the flush that is being held.
 pub async fn sync_log(cores: &Cores, shard: ShardId) -> Result<(), String> {
-    let (end, began) = (look(cores, shard).await.logged, Instant::now());
-    while cores.awaits_sync(shard, end) && began.elapsed() < STEP_WAIT {
-        cores.stable_lsns.want(shard, end);
-        cores.ask_cores(CoreRequest::LogEnds).await;
-        sleep(POLL_EVERY).await;
-    }
-    match cores.awaits_sync(shard, end) || cores.published.disks.has_failed(shard) {
-        true => Err(format!("the log of shard {} is not synced", shard.0)),
-        false => Ok(()),
+    let end = look(cores, shard).await.logged;
+    match timeout(STEP_WAIT, cores.sync_upto(&[(shard, end)])).await {
+        Ok(true) => Ok(()),
+        _ => Err(format!("the log of shard {} is not synced", shard.0)),
     }
 }
 
 /// Repeats a step until the shard has taken it.
 pub async fn take(cores: &Cores, shard: ShardId, step: impl Fn() -> Repair) -> Result<(), String> {
     let began = Instant::now();
-    while !matches!(ask(cores, shard, Replicate::Repair(step())).await, Replicated::Store(_)) {
+    while !matches!(cores.ask_one(shard, Replicate::Repair(step())).await, Replicated::Store(_)) {
         if began.elapsed() > STEP_WAIT {
             return Err(format!("shard {} is too busy, or its disk is full", shard.0));
         }
@@ -106,8 +87,8 @@ pub async fn on_store<T: Send + 'static>(
     blocking(|| work().map_err(|error| error.to_string())).await
 }
 
-/// Updates the damaged slots in the node's report. Returns the shards that have lost ranges.
-pub async fn publish(cores: &Cores) -> Vec<ShardId> {
+/// Asks the shards for the damaged slots. Also returns the shards that have lost ranges.
+pub async fn damaged(cores: &Cores) -> (TableSlots, Vec<ShardId>) {
     let (mut slots, mut shards) = (Vec::new(), Vec::new());
     let all = BTreeSet::from_iter(working(cores));
     for (shard, answer) in all.iter().zip(cores.ask_these(&all, |_| Replicate::Repair(Repair::Look)).await) {
@@ -115,7 +96,12 @@ pub async fn publish(cores: &Cores) -> Vec<ShardId> {
         slots.extend(state.damaged.iter().map(|(table, slot, _)| (*table, *slot)));
         shards.extend((!state.files.lost().is_empty()).then_some(*shard));
     }
-    let slots = set::of(slots);
+    (set::of(slots), shards)
+}
+
+/// Updates the damaged slots in the node's report. Returns the shards that have lost ranges.
+pub async fn publish(cores: &Cores) -> Vec<ShardId> {
+    let (slots, shards) = damaged(cores).await;
     let before = std::mem::replace(&mut cores.published.damage.lock().slots, slots.clone());
     let (new, whole) = (set::without(&slots, &before), set::without(&before, &slots));
     if set::count(&new) > 0 {

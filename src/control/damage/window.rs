@@ -4,7 +4,9 @@
 //! is one that this node's has had during that moment.
 
 use super::shard::{self, on_store};
+use crate::common::snapshot::snapshot;
 use crate::hub::Hub;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
 use haypile_storage::store::{EntryRange, Generation, RangeCopy};
@@ -37,12 +39,12 @@ pub async fn heal(
         if state.is_partly_flushed {
             return Err("a flush is under way".into());
         }
-        let (before, lost) = (shard::snapshot(cores, shard).await?, state.files.lost());
+        let (before, lost) = (snapshot(cores, shard).await?, state.files.lost());
         let wanted =
             before.slots.iter().flat_map(|(at, of)| lost.of(*of).map(|range| (*at, range.entries())));
         let (copies, began) = (read(wanted.collect()).await?, Instant::now());
         let after = loop {
-            let now = shard::snapshot(cores, shard).await?;
+            let now = snapshot(cores, shard).await?;
             let is_reached = |at| slot_in(&now, at).is_some_and(|(own, _)| includes(&own, at));
             if copies.iter().all(|(at, _)| is_reached(at)) || began.elapsed() > LAG_WAIT {
                 break now;
@@ -60,6 +62,12 @@ pub async fn heal(
             return Err("its copy is at another position".into());
         }
         shard::sync_log(cores, shard).await?;
+        invariant!(
+            state.logged.0 <= before.upto && before.upto <= after.upto,
+            "both snapshots were taken while flushes were held"
+        );
+        assert!(cores.stable_lsns.upto(shard).0 >= after.upto, "files are healed only with what is stable");
+        invariant!(state.files.lost() == lost, "only one task at a time changes lost ranges");
         let (count, snapshots) = (copies.len() as u64, [before, after]);
         on_store(move || {
             state.files.note_needed_log(snapshots[1].upto);

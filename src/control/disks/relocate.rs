@@ -8,16 +8,16 @@
 //! A start uses the files that `disks.toml` names, and removes the others. LSNs do not change, so replicas, captures and
 //! the archive go on where they are.
 
-use crate::common::blocking::blocking;
+use crate::common::blocking::{blocking, close};
 use crate::common::cores::Cores;
 use crate::hub::Hub;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::{CopiedShard, Relocate, Replicate, Replicated};
 use haypile_engine::scheduler::recovery::{self, Opening};
 use haypile_storage::binlog::{Disk, LogFiles, RealDisk};
 use haypile_storage::disks::{DataDisk, ShardCopy};
 use haypile_storage::store::{Closing, LiveFiles};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -49,6 +49,7 @@ enum Pass {
 pub async fn run(hub: &Hub, shard: ShardId, to: &DataDisk) -> Result<(), String> {
     let cores = &*hub.cores;
     let (from, path) = (cores.published.disks.path_of(shard), to.path.clone());
+    assert_ne!(from, path, "a shard is never copied over itself");
     tracing::info!(shard = shard.0, from = %from.display(), to = %path.display(), "moving a shard");
     let mut copy = blocking(move || ShardCopy::begin(shard, &from, &path)).await?;
     for _ in 0..PASSES_MAX {
@@ -73,20 +74,18 @@ pub async fn run(hub: &Hub, shard: ShardId, to: &DataDisk) -> Result<(), String>
     while old.is_in_use() {
         sleep(READERS_POLL_EVERY).await;
     }
-    blocking(move || {
-        drop(old);
-        Ok(())
-    })
-    .await
+    close(old).await
 }
 
 /// Takes the steps 2 to 4. Returns the store on the old disk.
 async fn switch(cores: &Cores, shard: ShardId, copy: ShardCopy, to: &DataDisk) -> Result<Closing, String> {
     let (store, log) = files(cores, shard, || Relocate::HoldFiles, FLUSH_WAIT).await?;
+    let copied_segment = log.current.clone();
     let (copy, _) = pass(cores, copy, Pass::Store(store, log)).await?;
     let opened = open(cores, shard, &copy).await?;
     let began = Instant::now();
     let (_, log) = files(cores, shard, || Relocate::HoldLog, LOG_WAIT).await?;
+    invariant!(log.current >= copied_segment, "a log only grows while it is copied");
     let (disks, id, current) =
         (cores.published.disks.clone(), to.id.clone(), opened.log_dir.join(&log.current));
     pass(cores, copy, Pass::Log(log)).await?;
@@ -95,6 +94,10 @@ async fn switch(cores: &Cores, shard: ShardId, copy: ShardCopy, to: &DataDisk) -
         disks.commit_move(shard, &id).map(|()| segment)
     };
     let segment = blocking(commit).await?;
+    invariant!(
+        opened.log_dir.starts_with(cores.published.disks.shard_dir(shard)),
+        "a shard writes the log that the next start would read"
+    );
     cores.node.logs[usize::from(shard.0)].set(opened.log_dir.clone());
     match ask(cores, shard, Relocate::Switch(Box::new(opened), segment)).await? {
         Replicated::Switched(old) => {
@@ -111,9 +114,7 @@ async fn switch(cores: &Cores, shard: ShardId, copy: ShardCopy, to: &DataDisk) -
 
 /// Fails if the shard's disk has failed.
 async fn ask(cores: &Cores, shard: ShardId, step: Relocate) -> Result<Replicated, String> {
-    let mut step = Some(step);
-    let request = |_| Replicate::Relocate(step.take().expect("one shard is asked"));
-    match cores.ask_these(&BTreeSet::from([shard]), request).await.pop().expect("one shard was asked") {
+    match cores.ask_one(shard, Replicate::Relocate(step)).await {
         Replicated::Refused(why) => Err(format!("shard {}: {why}", shard.0)),
         answer => Ok(answer),
     }

@@ -9,12 +9,11 @@ use crate::hub::Hub;
 use crate::slots::to_shard;
 use haypile_base::clock::now_ms;
 use haypile_base::config::DataDirs;
-use haypile_base::metrics::CoreStats;
+use haypile_base::invariant;
 use haypile_base::metrics::shard::ShardStats;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::SlotSet;
 use haypile_engine::routing::spread::{DiskMove, DiskSpread};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_storage::disks::{DataDisk, Space};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -107,6 +106,7 @@ impl Spreader<'_> {
             None => Ok(Step::Waits("")),
             Some(DiskMove::Shard { shard, to }) => {
                 let to = &disks[to];
+                invariant!(to.takes_data(), "no shard moves to a disk that is being emptied");
                 has_space(to, of(shard).files.live_bytes + of(shard).log_file_bytes).await?;
                 cores.published.disks.note_activity(&format!(
                     "moving shard {} to {}",
@@ -119,6 +119,14 @@ impl Spreader<'_> {
             Some(DiskMove::Slots { slots, from, to }) => {
                 let disk =
                     disks.iter().find(|disk| disk.shards.contains(&to)).expect("every shard is on a disk");
+                invariant!(
+                    disk.takes_data() && !disk.shards.contains(&from),
+                    "slots move to another disk in use"
+                );
+                invariant!(
+                    !slots.is_empty() && slots.iter().all(|slot| map.shard_of(*slot) == from),
+                    "a move takes slots from {from:?}, whose disk has too many"
+                );
                 has_space(disk, 2 * slot_bytes(from) * slots.len() as u64).await?;
                 self.move_slots(&slots, to, disk).await
             }
@@ -178,11 +186,7 @@ impl Spreader<'_> {
 
 /// By shard.
 async fn stats(cores: &Cores) -> Vec<ShardStats> {
-    let mut total = CoreStats::default();
-    for response in cores.ask_cores(CoreRequest::Stats).await {
-        let CoreResponse::Stats(stats) = response else { unreachable!("cores answer what they are asked") };
-        total.add(&stats);
-    }
+    let mut total = cores.stats().await;
     total.shards.sort_by_key(|shard| shard.shard);
     total.shards
 }

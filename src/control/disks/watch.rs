@@ -72,9 +72,11 @@ fn is_overdue(hub: &Hub, rounds: u32) -> bool {
     (1..rounds).contains(&hub.cores.config().disk_timeout_s)
 }
 
-/// A core that waits for a disk that hangs cannot serve its other shards either.
+/// A core that waits for a disk that hangs cannot serve its other shards either. A shard that is merely behind with
+/// its primary's records must not end the process, so this does not use `Cores::sync_logs`.
 async fn end_if_stuck(hub: Rc<Hub>) {
-    let (mut synced, mut rounds) = (pin!(hub.cores.sync_logs()), 0);
+    let (mut synced, mut rounds) =
+        (pin!(async { hub.cores.sync_upto(&hub.cores.log_ends().await).await }), 0);
     while timeout(PROBE_EVERY, &mut synced).await.is_err() {
         rounds += 1;
         if is_overdue(&hub, rounds) {

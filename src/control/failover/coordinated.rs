@@ -14,6 +14,7 @@ use crate::replica::links::LinkTo;
 use crate::replica::upstream::Upstream;
 use haypile_base::clock::{steady_after, steady_ms};
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::node_id::NodeId;
 use haypile_engine::scheduler::messages::FailoverPlan;
 use haypile_io::peer::{CONNECT_WAIT, PeerNode};
@@ -63,7 +64,7 @@ impl Target {
     }
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
     Idle,
     Abortable,
@@ -92,6 +93,16 @@ impl Failover {
 
     fn state(&self) -> State {
         *self.state.borrow()
+    }
+
+    fn enter(&self, next: State) {
+        let before = self.state.send_replace(next);
+        let is_allowed = match next {
+            State::Abortable => before == State::Idle,
+            State::Aborted | State::TakeoverSent => before == State::Abortable || before == next,
+            State::Idle => before != State::Idle,
+        };
+        assert!(is_allowed, "a failover does not go from {before:?} to {next:?}");
     }
 
     async fn wait_for_state(&self, is_wanted: impl FnMut(&State) -> bool) {
@@ -125,7 +136,7 @@ impl Failover {
             let target = replicas.iter().find(|replica| is_at(replica, to)).ok_or(NO_SUCH)?;
             wanted = Some(Target::new(target).filter(|_| target.facts.online).ok_or(OFFLINE)?);
         }
-        self.state.send_replace(State::Abortable);
+        self.enter(State::Abortable);
         self.show(Stage::WaitingForSync);
         self.cores.hold_writes(true).await;
         tracing::info!(?plan, "failing over: writes are held");
@@ -136,7 +147,8 @@ impl Failover {
 
     async fn run(&self, plan: FailoverPlan, wanted: Option<Target>) {
         let outcome = self.hand_over(&plan, wanted).await;
-        self.state.send_replace(State::Idle);
+        invariant!(outcome.is_err() || self.state() == State::TakeoverSent, "a successor has been told");
+        self.enter(State::Idle);
         match outcome {
             Ok((host, port)) => {
                 self.upstream.replicate_from(LinkTo::node(host, port, true), Discard::Nothing);
@@ -154,7 +166,7 @@ impl Failover {
             State::Idle => Err(NONE),
             State::TakeoverSent => Err(TOO_LATE),
             State::Abortable | State::Aborted => {
-                self.state.send_replace(State::Aborted);
+                self.enter(State::Aborted);
                 self.wait_for_state(|state| *state != State::Aborted).await;
                 Ok(())
             }
@@ -303,7 +315,11 @@ impl Failover {
         if self.state() == State::Aborted {
             return Err(NotTaken::Refused(ABORTED.into()));
         }
-        self.state.send_replace(State::TakeoverSent);
+        self.enter(State::TakeoverSent);
+        invariant!(
+            self.upstream.stored_as_replica.get() == Some(true),
+            "a primary stores its new role before a replica takes over"
+        );
         let words: [&[u8]; 3] = [b"HAYPILE-TAKEOVER", self.cores.node.run_id.as_bytes(), &target.node];
         let taken = replica.ask_within(CONNECT_WAIT, &words).await.map_err(unknown)?;
         taken.map(drop).map_err(|why| NotTaken::Refused(format!("the replica answers: {why}")))

@@ -9,12 +9,14 @@
 //! A replica has whole transactions, so this node takes all that a replica has more, or nothing. Only slots whose disk
 //! was given up take whatever there is.
 
+use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use crate::common::wire::Wire;
 use crate::primary::replica_list::Left;
 use crate::primary::replicas::Replicas;
 use crate::replica::discard::Discard;
 use crate::replica::links::{Link, LinkTo, Links};
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::{self, TableSlots};
@@ -94,7 +96,12 @@ impl Recovery<'_> {
         }
         if taken {
             sometimes!(RecordsRecoveredFromReplica);
-            self.cores.begin_term().await;
+            let (terms, map) = (self.cores.begin_term().await, self.cores.node.map());
+            let is_older = |at: &SlotPosition| {
+                let shard = map.shard_of(at.slot);
+                at.term < terms[usize::from(shard.0)] || self.cores.published.disks.has_failed(shard)
+            };
+            invariant!(self.cores.positions().await.iter().all(is_older), "the terms {terms:?} are new");
         }
         if !left.lost.is_empty() {
             self.cores.sync_logs().await;
@@ -159,6 +166,7 @@ impl Recovery<'_> {
         if ahead.is_empty() {
             return Ok(false);
         }
+        invariant!(self.cores.published.is_loading(), "no client writes while records are recovered");
         let slots = set::count(&ahead);
         tracing::warn!(%replica, slots, "records were lost here: recovering them from a replica");
         let to = LinkTo { slots: Some(ahead), ..LinkTo::node(replica.host.clone(), replica.port, true) };
@@ -196,8 +204,7 @@ impl Recovery<'_> {
         let positions = self.cores.positions().await;
         let logs = self.cores.node.logs.clone();
         let begun = move || logs.iter().map(|log| begun_term(&log.path())).collect::<Result<_, LogError>>();
-        let begun = tokio::task::spawn_blocking(begun).await.map_err(io::Error::other);
-        let begun = begun.and_then(|begun| begun.map_err(io::Error::other));
+        let begun = blocking(move || begun().map_err(|error| error.to_string())).await;
         let mut begun: BTreeSet<u64> = begun.unwrap_or_else(|error| {
             tracing::error!(%error, "what this start has logged again counts as written before");
             BTreeSet::new()
@@ -260,11 +267,7 @@ impl Recovery<'_> {
 }
 
 fn slots_of(positions: &[SlotPosition]) -> TableSlots {
-    let mut slots = TableSlots::new();
-    for at in positions {
-        slots.entry(at.table).or_default().insert(at.slot);
-    }
-    slots
+    set::of(positions.iter().map(|at| (at.table, at.slot)))
 }
 
 /// The term of a log's newest segment, which this start has begun.

@@ -4,6 +4,7 @@
 use super::shared_copy::{Producer, SharedCopy};
 use crate::common::log_reader::differing_keys;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
 use haypile_io::runtime::executor::release_thread;
@@ -56,6 +57,7 @@ pub fn begin(
             let mut keys = differing(&log, Lsn(upto), rewinds);
             while let Some(slot) = producer.next_slot() {
                 let data = with_data.iter().find(|(at, _)| (at.table, at.slot) == (slot.table, slot.slot));
+                invariant!(data.is_none_or(|(at, _)| *at == slot), "the snapshot has the announced {slot:?}");
                 let here = data.map(|(_, generation)| *generation);
                 let keys = keys.remove(&(slot.table, slot.slot)).filter(|_| slot.index > 0);
                 match (Slots { view, producer: &producer, may_compress }).read(slot, here, keys) {

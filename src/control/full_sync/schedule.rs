@@ -5,6 +5,8 @@
 //! current one, and the others when the circle comes round to them. Pure: there are no threads or clocks
 //! here, and the pieces are opaque.
 
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits::{COPY_HOLD_UP_MAX, REPLICA_COPY_AHEAD};
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_replication::protocol::position::SlotName;
@@ -86,7 +88,22 @@ impl<P: Clone> CopySchedule<P> {
             held_up: Duration::ZERO,
         };
         self.members.insert(id, member);
+        self.check();
         Some((id, slots))
+    }
+
+    fn check(&self) {
+        for Member { rest, takes, ready, waits, .. } in self.members.values().filter(|_| knobs::are_on()) {
+            let some = rest.iter().take(2).chain(rest.back());
+            invariant!(
+                some.is_sorted_by_key(|slot| self.turn(slot)),
+                "slots are read in the announced order"
+            );
+            // The piece that reports a failure comes on top.
+            invariant!(ready.len() as u64 <= REPLICA_COPY_AHEAD + 1, "reading waits for a slow member");
+            invariant!(!waits || ready.is_empty(), "a member that has pieces does not count as held up");
+            invariant!(!self.is_over || !takes && rest.is_empty(), "no member waits for a copy that is over");
+        }
     }
 
     pub fn leave(&mut self, id: MemberId) {
@@ -111,6 +128,7 @@ impl<P: Clone> CopySchedule<P> {
         }
         self.is_over |= next.is_none();
         self.at = next.map(|slot| (slot.table, slot.slot)).or(self.at);
+        self.check();
         next
     }
 
@@ -126,6 +144,7 @@ impl<P: Clone> CopySchedule<P> {
             member.ready.push_back(piece.clone());
             (member.waits, given) = (false, true);
         }
+        self.check();
         given
     }
 
@@ -135,6 +154,7 @@ impl<P: Clone> CopySchedule<P> {
         for member in self.members.values_mut().filter(|member| member.takes || !member.rest.is_empty()) {
             member.end(last.cloned());
         }
+        self.check();
     }
 
     /// The next piece for a member.
@@ -162,6 +182,7 @@ impl<P: Clone> CopySchedule<P> {
                 member.held_up = Duration::ZERO;
             }
         }
+        self.check();
     }
 }
 

@@ -5,13 +5,15 @@
 
 use super::schedule::{CopySchedule, MemberId, Taken};
 use haypile_base::limits::REPLICA_TICK;
+use haypile_base::util::locked;
 use haypile_engine::scheduler::messages::SlotPosition;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
 
 /// State shared by both sides.
 pub struct SharedCopy<P> {
+    /// A panic cannot leave a half-made change.
     schedule: Mutex<CopySchedule<P>>,
     /// A member has taken a piece, or has left.
     taken: Condvar,
@@ -29,13 +31,8 @@ impl<P: Clone> SharedCopy<P> {
     /// Adds a member. Returns its slots in the order in which they are going to be read. None if the copy is
     /// over.
     pub fn join(self: &Arc<Self>, slots: Vec<SlotPosition>) -> Option<(Consumer<P>, Vec<SlotPosition>)> {
-        let (id, slots) = self.schedule().join(slots)?;
+        let (id, slots) = locked(&self.schedule).join(slots)?;
         Some((Consumer { copy: self.clone(), id }, slots))
-    }
-
-    /// A panic cannot leave a half-made change.
-    fn schedule(&self) -> MutexGuard<'_, CopySchedule<P>> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -45,13 +42,13 @@ pub struct Producer<P: Clone>(pub Arc<SharedCopy<P>>);
 impl<P: Clone> Producer<P> {
     /// Moves on to the next slot. None if no member wants another one.
     pub fn next_slot(&self) -> Option<SlotPosition> {
-        self.0.schedule().next_slot()
+        locked(&self.0.schedule).next_slot()
     }
 
     /// Passes a piece of the slot to all members that want it, as soon as their queues have capacity. False
     /// if there are none.
     pub fn give(&self, piece: &P) -> bool {
-        let mut schedule = self.0.schedule();
+        let mut schedule = locked(&self.0.schedule);
         schedule.update_held_up(Instant::now());
         while !schedule.has_capacity() {
             let waited = self.0.taken.wait_timeout(schedule, REPLICA_TICK);
@@ -66,13 +63,13 @@ impl<P: Clone> Producer<P> {
 
     /// Ends the copy with an error: `last` is the last piece for all members that want more.
     pub fn fail(self, last: &P) {
-        self.0.schedule().end(Some(last));
+        locked(&self.0.schedule).end(Some(last));
     }
 }
 
 impl<P: Clone> Drop for Producer<P> {
     fn drop(&mut self) {
-        self.0.schedule().end(None);
+        locked(&self.0.schedule).end(None);
         self.0.came.notify_waiters();
     }
 }
@@ -88,7 +85,7 @@ impl<P: Clone> Consumer<P> {
     pub async fn next(&mut self) -> Option<P> {
         loop {
             let came = self.copy.came.notified();
-            let taken = self.copy.schedule().take(self.id);
+            let taken = locked(&self.copy.schedule).take(self.id);
             match taken {
                 Taken::Piece(piece) => {
                     self.copy.taken.notify_one();
@@ -103,7 +100,7 @@ impl<P: Clone> Consumer<P> {
 
 impl<P: Clone> Drop for Consumer<P> {
     fn drop(&mut self) {
-        self.copy.schedule().leave(self.id);
+        locked(&self.copy.schedule).leave(self.id);
         self.copy.taken.notify_one();
     }
 }

@@ -150,8 +150,14 @@ impl AttachedReplicas {
         self.0.values().map(|attached| attached.extra_log_bytes).max().unwrap_or(0)
     }
 
-    pub fn facts_of(&self, which: impl Fn(&AttachedReplica) -> bool) -> Vec<ReplicaStatus> {
-        self.0.values().filter(|of| which(of)).map(|of| of.facts.clone()).collect()
+    pub fn facts_of(
+        &self,
+        which: impl Fn(&AttachedReplica) -> bool,
+        lag_ms: impl Fn(&[Lsn]) -> u64,
+    ) -> Vec<ReplicaStatus> {
+        let facts =
+            |of: &AttachedReplica| ReplicaStatus { behind_ms: lag_ms(&of.applied), ..of.facts.clone() };
+        self.0.values().filter(|of| which(of)).map(facts).collect()
     }
 }
 

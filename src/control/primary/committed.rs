@@ -5,6 +5,7 @@
 
 use crate::common::cores::Cores;
 use haypile_base::clock::steady_ms;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
@@ -47,6 +48,7 @@ impl FirstBeat {
     }
 
     pub fn with_ends(&mut self, published: Vec<Lsn>) -> Message {
+        invariant!(*self == FirstBeat::Awaited, "a replica is told once from where on its data is whole");
         *self = FirstBeat::Sent;
         Message::Beat { published, time_ms: steady_ms() }
     }
@@ -58,18 +60,8 @@ pub async fn ends(cores: &Cores) -> Vec<Lsn> {
     let has_failed = |shard| cores.published.disks.has_failed(shard);
     let first = numbers(cores).await;
     let mut now = first.clone();
-    let has_all = |now: &[TransactionNumbers]| {
-        cores.shards().zip(&first).filter(|(coordinator, _)| !has_failed(*coordinator)).all(
-            |(coordinator, of)| {
-                let is_logged = |(shard, number): &(ShardId, u64)| {
-                    has_failed(*shard) || now[usize::from(shard.0)].has_logged(coordinator, *number)
-                };
-                of.made.iter().all(is_logged)
-            },
-        )
-    };
     let mut pause = FIRST_PAUSE;
-    while !has_all(&now) {
+    while !has_all(cores, &first, &now) {
         sleep(pause).await;
         pause = limits::REPLICA_TICK.min(2 * pause);
         now = numbers(cores).await;
@@ -78,6 +70,17 @@ pub async fn ends(cores: &Cores) -> Vec<Lsn> {
         if has_failed(shard) { cores.published_upto(shard) } else { of.upto }
     };
     cores.shards().zip(now).map(end).collect()
+}
+
+/// Whether the participant records that were numbered at `first` are logged `now`. Both are by shard.
+pub fn has_all(cores: &Cores, first: &[TransactionNumbers], now: &[TransactionNumbers]) -> bool {
+    let has_failed = |shard| cores.published.disks.has_failed(shard);
+    cores.shards().zip(first).filter(|(coordinator, _)| !has_failed(*coordinator)).all(|(coordinator, of)| {
+        let is_logged = |(shard, number): &(ShardId, u64)| {
+            has_failed(*shard) || now[usize::from(shard.0)].has_logged(coordinator, *number)
+        };
+        of.made.iter().all(is_logged)
+    })
 }
 
 async fn numbers(cores: &Cores) -> Vec<TransactionNumbers> {

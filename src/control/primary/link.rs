@@ -16,11 +16,12 @@ use crate::full_sync::reader::Chunk;
 use crate::full_sync::shared_copy::Consumer;
 use haypile_base::buggify;
 use haypile_base::clock::steady_ms;
+use haypile_base::invariant;
 use haypile_base::keyevent::Publication;
-use haypile_base::knobs::Knob;
+use haypile_base::knobs::{self, Knob};
 use haypile_base::limits;
 use haypile_base::node_id::NodeId;
-use haypile_base::slot::{ShardId, set};
+use haypile_base::slot::ShardId;
 use haypile_commands::program::registry;
 use haypile_commands::script::Libraries;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
@@ -39,6 +40,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+mod report;
 
 /// Takes over a connection on which HAYPILE-FOLLOW was received. `ip` is the host that is shown for the
 /// replica, and `from_port` the port that it connects from.
@@ -160,10 +163,11 @@ impl ReplicaLink {
             message_max_bytes: limits::REPLICA_MESSAGE_MAX_BYTES,
             timeout_ms: context.cores.silence_max_ms(),
         };
-        let shards = node.logs.len();
+        let (shards, is_capture) = (node.logs.len(), matches!(peer, Subscriber::Capture(_)));
         let (result_sender, results) = unbounded_channel();
         ReplicaLink {
-            machine: Primary::new(settings, steady_ms()),
+            machine: Primary::new(settings, steady_ms())
+                .with_split_records(context.cores.split_records.last()),
             logs: node.logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect(),
             published: vec![Lsn::ZERO; shards],
             wanted: FxHashMap::default(),
@@ -173,30 +177,21 @@ impl ReplicaLink {
             results,
             attached: AttachedReplica {
                 facts,
-                is_capture: matches!(peer, Subscriber::Capture(_)),
-                is_redis: false,
+                is_capture,
                 applied: vec![Lsn::ZERO; shards],
                 durable: vec![Lsn::ZERO; shards],
                 needs: vec![None; shards],
-                extra_log_bytes: 0,
-                node: None,
                 wants_side_messages: extras.news,
-                slots: None,
-                has_all: false,
-                growth: Arc::default(),
+                ..AttachedReplica::default()
             },
             placed: context.cores.placements.count(),
             failed: context.cores.published.disks.failed_shards(),
             heard: false,
-            is_listed: matches!(peer, Subscriber::Capture(_)),
+            is_listed: is_capture,
             only_there: BTreeSet::new(),
             noted_slots: false,
             noted_needs: false,
-            first_beat: if matches!(peer, Subscriber::Capture(_)) {
-                FirstBeat::Sent
-            } else {
-                FirstBeat::NotDue
-            },
+            first_beat: if is_capture { FirstBeat::Sent } else { FirstBeat::NotDue },
             closed: None,
             sent_functions: None,
             context,
@@ -318,6 +313,10 @@ impl ReplicaLink {
             let lsn = self.context.replicas.sendable_upto(shard);
             let known = &mut self.published[usize::from(shard.0)];
             if *known != lsn {
+                invariant!(
+                    *known < lsn,
+                    "what may be sent of {shard:?} does not fall from {known:?} to {lsn:?}"
+                );
                 (*known, has_grown) = (lsn, true);
                 self.handle(Event::Published { shard, lsn });
             }
@@ -471,6 +470,10 @@ impl ReplicaLink {
 
     fn read(&mut self, shard: ShardId, from: Lsn, bytes: usize, events: &mut Vec<Event>) {
         let (at, published) = (usize::from(shard.0), self.published[usize::from(shard.0)]);
+        invariant!(
+            self.attached.needs[at].is_some_and(|kept| kept <= from),
+            "{from:?} is retained while it is read"
+        );
         let mut records =
             Vec::with_capacity(published.0.saturating_sub(from.0).min(RECORDS_AT_ONCE) as usize + 1);
         let mut log = self.logs[at].take().expect("a log is read once at a time");
@@ -499,6 +502,9 @@ impl ReplicaLink {
     }
 
     fn has_read(&mut self, shard: ShardId, (mut records, end): LogRead, events: &mut Vec<Event>) {
+        if knobs::are_on() {
+            self.check_read(shard, &records);
+        }
         failed_disk::untie(&self.context.cores, shard, &mut records);
         if !records.is_empty() {
             events.push(Event::Read { shard, records });
@@ -524,12 +530,11 @@ impl ReplicaLink {
     fn read_chunk(&mut self, shard: ShardId) {
         let copy = self.copies.get_mut(&shard).expect("chunks are only requested for a copy in progress");
         let mut chunks = copy.chunks.take().expect("only one chunk is requested at a time");
-        let (result_sender, not_before) = (self.result_sender.clone(), self.copy_not_before);
-        tokio::task::spawn_local(async move {
+        let not_before = self.copy_not_before;
+        self.spawn(async move {
             sleep_until(not_before).await;
             let chunk = chunks.next().await;
-            // The link may have ended.
-            let _ = result_sender.send(TaskResult::Chunk(shard, chunks, chunk));
+            TaskResult::Chunk(shard, chunks, chunk)
         });
     }
 
@@ -575,6 +580,7 @@ impl ReplicaLink {
                 }
                 copy.done += 1;
                 let upto = copy.done;
+                invariant!(upto <= copy.slots, "a copy of {shard:?} has only the announced slots");
                 if copy.unmarked_bytes >= Knob::ReplicaMarkBytes.lower(limits::REPLICA_MARK_BYTES)
                     && upto < copy.slots
                 {
@@ -626,6 +632,10 @@ impl ReplicaLink {
             Ok(begun) => begun,
             Err(error) => return self.closed = Some(format!("starting a thread for a copy: {error}")),
         };
+        invariant!(
+            joined || self.attached.needs[usize::from(shard.0)] <= Some(upto.next()),
+            "a new snapshot of {shard:?} is not older than the plan"
+        );
         let is_full_copy = |at: &SlotPosition| at.index > 0 && !by_keys.contains(&(at.table, at.slot));
         let counted = slots.iter().any(is_full_copy);
         if counted {
@@ -642,52 +652,5 @@ impl ReplicaLink {
         let published = self.context.cores.published_upto(shard);
         let mut log = LogCursor::new(self.context.cores.node.logs[usize::from(shard.0)].clone());
         from > published || matches!(log.read(from, 0, published, |_| {}), Ok(ReadEnd::UpTo(_)))
-    }
-
-    /// Reports the replica's state to `Replicas`, if it has changed.
-    fn note(&mut self) {
-        if self.context.replicas.is_ended(self.ticket) {
-            return self.closed = Some("the replica has connected again, or CLIENT KILL was sent".into());
-        }
-        let attached = &mut self.attached;
-        let (mut records, mut bytes) = (0, 0);
-        let mut moved = !std::mem::replace(&mut self.noted_needs, true);
-        for shard in self.context.cores.shards() {
-            let lag = self.machine.lag(shard);
-            let at = usize::from(shard.0);
-            moved |= attached.applied[at] != lag.applied || attached.durable[at] != lag.durable;
-            (attached.applied[at], attached.durable[at]) = (lag.applied, lag.durable);
-            records += lag.records;
-            bytes += lag.bytes;
-        }
-        let (has_copies, blocked) = (self.machine.stage() == Stage::Online, self.machine.blocked());
-        let online = has_copies && blocked.is_none();
-        // A replica that lacks nothing has nothing to acknowledge, so any message counts.
-        if std::mem::take(&mut self.heard) && (moved || records == 0) {
-            attached.facts.acknowledged_ms = steady_ms();
-            moved = true;
-        }
-        moved |= online != attached.facts.online || blocked != attached.facts.blocked.as_deref();
-        if !self.noted_slots && self.machine.stage() != Stage::Handshake {
-            (self.noted_slots, moved) = (true, true);
-            if !attached.is_capture {
-                self.context.replicas.counts.note_sync(!has_copies);
-            }
-            (attached.node, attached.slots) = (self.machine.node(), self.machine.slots().cloned());
-            attached.has_all = match (&attached.slots, self.context.cores.node.assigned()) {
-                _ if attached.is_capture => false,
-                (None, _) => true,
-                (Some(_), None) => false,
-                (Some(slots), Some(of)) => set::without(&of.own(), slots).is_empty(),
-            };
-            self.context.replicas.replace_older(self.ticket, attached);
-        }
-        attached.facts.online = online;
-        attached.facts.blocked = blocked.map(str::to_owned);
-        attached.facts.offset = attached.applied.iter().map(|lsn| lsn.0).sum();
-        (attached.facts.behind, attached.facts.unacknowledged_bytes) = (records, bytes);
-        if moved {
-            self.context.replicas.note(self.ticket, self.attached.clone());
-        }
     }
 }

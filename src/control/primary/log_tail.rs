@@ -3,6 +3,7 @@
 
 use crate::common::log_dir::LogDir;
 use crate::common::log_reader::{LogCursor, ReadEnd};
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_replication::protocol::primary::LogRecord;
@@ -76,6 +77,7 @@ impl LogTail {
             show(record.clone());
         }
         self.forget_old();
+        self.check();
         Some(Ok(ReadEnd::UpTo(upto)))
     }
 
@@ -101,6 +103,13 @@ impl LogTail {
                 Err(failed)
             }
         }
+    }
+
+    fn check(&self) {
+        let (floor, upto) = (self.floor, self.upto);
+        let mut ends = self.records.front().into_iter().chain(self.records.back());
+        invariant!(ends.all(|of| floor < of.lsn && of.lsn <= upto), "the cache has {floor:?} to {upto:?}");
+        invariant!(self.records.is_empty() == (self.bytes == 0), "the cache knows its size");
     }
 
     fn forget_old(&mut self) {

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
@@ -48,11 +47,7 @@ impl LostFile {
 }
 
 fn read(file: &Path) -> Result<Option<LostFile>, String> {
-    let stored = match fs::read_to_string(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(|error| error.to_string()).and_then(|text| versioned::from_toml(&text, FORMAT)),
-    };
-    stored.map(Some).map_err(|why| format!("{}: {why}", file.display()))
+    versioned::read_toml(file, FORMAT)
 }
 
 fn write(file: &Path, stored: Option<&LostFile>) -> Result<(), String> {

@@ -6,13 +6,16 @@
 //! does not know the protocol of a link.
 
 pub(crate) mod attached;
-mod committed;
+pub(crate) mod audit;
+pub(crate) mod committed;
 pub(crate) mod context;
 pub(crate) mod failed_disk;
+mod for_backups;
 pub(crate) mod hold;
 pub(crate) mod lag;
 pub(crate) mod link;
 pub(crate) mod log_tail;
+mod log_times;
 pub mod lost_slots;
 pub(crate) mod move_lag;
 pub(crate) mod quorum;

@@ -6,6 +6,7 @@ use haypile_base::invariant;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_cluster::map::FIRST;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// State between two computations.
@@ -47,7 +48,7 @@ pub struct ClusterCopies {
     /// For each other node, the slots of which it is a member. Acknowledgements of any other replica do not
     /// count.
     pub nodes: BTreeMap<NodeId, TableSlots>,
-    /// The levels of tables that were added to the cluster.
+    /// See `Map::levels`. A group needs no more than a majority of its members.
     pub levels: BTreeMap<TableId, usize>,
 }
 
@@ -76,6 +77,11 @@ impl Quorum {
             Some(all.get(last).copied().unwrap_or(0))
         };
         let Some(now) = self.groups.iter().filter_map(of_group).min() else { return u64::MAX };
+        let copies = |group: &Group| group.tickets.iter().filter(|ticket| applied(**ticket) >= now).count();
+        invariant!(
+            now == 0 || self.groups.iter().all(|group| copies(group) >= group.needs(self.level)),
+            "enough replicas of every slot have LSN {now} of {shard:?}"
+        );
         let at = usize::from(shard.0);
         if self.reached.len() <= at {
             self.reached.resize(at + 1, 0);
@@ -95,9 +101,7 @@ impl Quorum {
         self.opened[at] = lsn;
         self.reached.get_mut(at).into_iter().for_each(|reached| *reached = 0);
     }
-}
 
-impl Quorum {
     /// Must be called when the slots that this node writes, or those of a replica, have changed. In sharding
     /// mode, `own` are the slots that this node writes.
     pub fn regroup(
@@ -118,7 +122,7 @@ impl Quorum {
                     let slots = attached.slots.as_deref()?;
                     let Some(copies) = copies else { return Some((ticket, slots.clone())) };
                     let counts = copies.nodes.get(&attached.node?)?;
-                    Some((ticket, set::without(slots, &set::without(slots, counts))))
+                    Some((ticket, set::common(slots, counts)))
                 };
                 let replicated: Vec<(u64, TableSlots)> = nodes.filter_map(replicated).collect();
                 let replicated = || replicated.iter().map(|(ticket, slots)| (*ticket, slots));
@@ -127,7 +131,9 @@ impl Quorum {
                     true => count.div_ceil(2),
                     false => {
                         let level = copies.and_then(|copies| copies.levels.get(&table).copied());
-                        count.min(level.or(self.first).unwrap_or(usize::MAX))
+                        let configured = self.first.filter(|_| level.is_none() || table == FIRST);
+                        let level = level.map(|level| level.min(count.div_ceil(2)));
+                        count.min(level.max(configured).unwrap_or(usize::MAX))
                     }
                 };
                 by_copies(own, copies, needs).into_iter().flat_map(of).collect()
@@ -180,6 +186,11 @@ impl Quorum {
             self.groups.iter().all(|group| group.has_distinct_replicas(attached)),
             "no replica acknowledges through two links"
         );
+        let members = self.groups.iter().flat_map(|group| &group.tickets);
+        invariant!(
+            members.filter_map(|ticket| attached.get(*ticket)).all(|of| !of.is_capture && !of.is_redis),
+            "only nodes that can take over count for a quorum"
+        );
         let shards = shards.filter(|_| level > 0);
         Some((lacks, shards.map(|shard| self.reached(shard, |ticket| applied(ticket, shard))).collect()))
     }
@@ -221,7 +232,7 @@ fn grouped<'s>(
     own: TableSlots,
     replicated: impl Iterator<Item = (u64, &'s TableSlots)>,
 ) -> impl Iterator<Item = Vec<u64>> {
-    let mut groups = vec![(own, Vec::new())];
+    let (count, mut groups) = (set::count(&own), vec![(own, Vec::new())]);
     for (ticket, replicated) in replicated {
         let split = |(slots, tickets): (TableSlots, Vec<u64>)| {
             let rest = set::without(&slots, replicated);
@@ -231,6 +242,10 @@ fn grouped<'s>(
         };
         groups = groups.into_iter().flat_map(split).filter(|(slots, _)| !slots.is_empty()).collect();
     }
+    invariant!(
+        groups.iter().map(|(slots, _)| set::count(slots)).sum::<usize>() == count,
+        "each slot is in one group"
+    );
     groups.into_iter().filter(|(slots, _)| !slots.is_empty()).map(|(_, tickets)| tickets)
 }
 

@@ -4,10 +4,11 @@
 //! A replica is listed before any client learns that it has a write, and stays listed until this node has
 //! synced everything that the replica has. It is not listed while it has records of another history.
 
-use haypile_base::config::unsynced;
+use crate::common::blocking::blocking;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
+
+pub use haypile_base::config::unsynced::boot_id;
 
 const FORMAT: u32 = 1;
 
@@ -70,12 +73,10 @@ pub struct ReplicaList {
 }
 
 fn read_file(data_dir: &Path) -> io::Result<Option<ListFile>> {
-    match fs::read_to_string(path(data_dir)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => match toml::from_str::<ListFile>(&read?) {
-            Ok(stored) if stored.format == FORMAT => Ok(Some(stored)),
-            _ => Err(io::Error::other("not understood")),
-        },
+    let Some(text) = if_there(fs::read_to_string(path(data_dir)))? else { return Ok(None) };
+    match toml::from_str::<ListFile>(&text) {
+        Ok(stored) if stored.format == FORMAT => Ok(Some(stored)),
+        _ => Err(io::Error::other("not understood")),
     }
 }
 
@@ -111,20 +112,13 @@ pub fn note_stopped(data_dir: &Path) {
 
 /// Removes the file at a clean shutdown, when everything is on disk.
 pub fn remove(data_dir: &Path) {
-    if let Err(error) = fs::remove_file(path(data_dir))
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = remove_if_there(path(data_dir)) {
         tracing::warn!(%error, "the list of replicas stays: the next start asks them in vain");
     }
 }
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("followers")
-}
-
-/// The kernel's boot id, which changes with every reboot. Empty if it is unavailable.
-pub fn boot_id() -> String {
-    unsynced::boot_id()
 }
 
 impl ReplicaList {
@@ -153,14 +147,11 @@ impl ReplicaList {
             unserved_terms: self.unserved_terms.borrow().clone(),
         };
         let file = self.file.clone();
-        let written = tokio::task::spawn_blocking(move || stored.write(&file)).await;
-        if let Err(error) = written.map_err(io::Error::other).flatten() {
+        if let Err(error) = blocking(move || stored.write(&file).map_err(|error| error.to_string())).await {
             tracing::warn!(%error, "writing the list of replicas failed: after a power failure, they may not be asked");
         }
     }
-}
 
-impl ReplicaList {
     /// Lists a replica. Its acknowledgements must not count before this returns.
     pub async fn add(&self, replica: Peer) {
         let mut listed = self.replicas.lock().await;

@@ -2,7 +2,10 @@
 //! `consensus-level`, and the retention of the logs.
 
 use super::attached::{AttachedReplica, AttachedReplicas};
+use super::audit::Unacknowledged;
+use super::for_backups::ForBackups;
 use super::log_tail::LogTail;
+use super::log_times::LogTimes;
 use super::lost_slots::LostSlots;
 pub use super::quorum::ClusterCopies;
 use super::quorum::Quorum;
@@ -13,10 +16,13 @@ use crate::common::cores::Cores;
 use crate::full_sync::copies::SharedCopies;
 use haypile_base::clock::steady_ms;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Assignment;
 use haypile_base::slot::set::{self, TableSlots};
+use haypile_cluster::map::FIRST;
 use haypile_engine::scheduler::messages::{LogEnd, Replicate};
 use haypile_storage::binlog::Lsn;
 use std::cell::{Cell, RefCell};
@@ -59,6 +65,7 @@ pub struct Replicas {
     lacks_since: Cell<Option<Instant>>,
     waits: RefCell<Waits>,
     sending: RefCell<Sending>,
+    log_times: RefCell<LogTimes>,
     /// `Published::own_records` at the last check.
     written: Cell<u64>,
     /// `Cores::offset` at the last check.
@@ -72,6 +79,7 @@ pub struct Replicas {
     pub damaged: RefCell<Vec<PathBuf>>,
     /// A move of slots to another shard needs this log from here on.
     needed_by_move: Cell<Option<(ShardId, Lsn)>>,
+    pub(crate) for_backups: RefCell<ForBackups>,
     /// No link sends this log beyond this LSN (`hold.rs`).
     held: Cell<Option<(ShardId, Lsn)>>,
     /// The cached tails of the logs, by shard. They exist from when a second replica attaches until the last
@@ -82,6 +90,7 @@ pub struct Replicas {
     pub listed: ReplicaList,
     pub lost: LostSlots,
     pub counts: Counts,
+    pub(super) unacknowledged: RefCell<Unacknowledged>,
 }
 
 impl Replicas {
@@ -99,14 +108,17 @@ impl Replicas {
             lacks_since: Cell::default(),
             waits: RefCell::default(),
             sending: RefCell::new(Sending::new(Instant::now())),
+            log_times: RefCell::default(),
             written: Cell::default(),
             seen: Cell::default(),
             timed_checks: Cell::default(),
             needed_by_move: Cell::default(),
+            for_backups: RefCell::default(),
             held: Cell::default(),
             log_tails: RefCell::default(),
             copies: SharedCopies::default(),
             counts: Counts::default(),
+            unacknowledged: RefCell::default(),
             cores,
         }
     }
@@ -207,6 +219,9 @@ impl Replicas {
 
     /// Must be called when the slots that this node writes, or those of a replica, have changed.
     pub fn regroup(&self) {
+        if knobs::are_on() {
+            self.unacknowledged.borrow_mut().restart(&self.cores);
+        }
         // No replica has the slots of a failed disk, and the other slots must not wait for one.
         let own = self.cores.node.assigned().map(|assigned| self.cores.without_failed(assigned.own()));
         self.quorum.borrow_mut().first = Some(self.cores.config().consensus_level as usize);
@@ -234,7 +249,10 @@ impl Replicas {
                 copies.keep(before, &set::common(written, others));
             }
         }
-        let levels = copies.levels.iter();
+        self.cores
+            .published
+            .set_first_needs_replicas(copies.levels.get(&FIRST).is_some_and(|level| *level > 0));
+        let levels = copies.levels.iter().filter(|(table, _)| **table != FIRST);
         self.cores.published.set_async_tables(levels.filter(|(_, level)| **level == 0).map(|(of, _)| *of));
         *self.counted.borrow_mut() = Some(copies);
         self.regroup();
@@ -255,6 +273,12 @@ impl Replicas {
         }
         let reached = self.quorum.borrow_mut().update(level, &self.attached.borrow(), self.cores.shards());
         let Some((lacks, acknowledged)) = reached else { return };
+        let is_written =
+            |(shard, lsn): (_, &u64)| *lsn == u64::MAX || *lsn <= self.cores.published_upto(shard).0;
+        invariant!(
+            self.cores.shards().zip(&acknowledged).all(is_written),
+            "a quorum does not count for records that are yet to be written: {acknowledged:?}"
+        );
         // In a cluster, writes wait for replicas to come back or for a new primary. They are refused only
         // after a while, because no election happens while the replicas are alive but accept no records, as
         // with full disks.
@@ -318,6 +342,8 @@ impl Replicas {
         let quorum = if awaits_copies { &self.majority } else { &self.quorum };
         let due = sending.links_to_notify(Instant::now(), &ends, awaited, &attached, &quorum.borrow());
         due.iter().filter_map(|ticket| attached.get(*ticket)).for_each(|of| of.growth.notify_one());
+        sending.check();
+        invariant!(awaited != Awaited::All || !sending.lacks(&upto), "no record is held back from WAIT");
         let is_held = has_grown && due.is_empty() && sending.holds();
         if !is_held {
             self.written.set(written);
@@ -332,6 +358,10 @@ impl Replicas {
             false => self.timed_checks.get().saturating_sub(1),
         };
         self.timed_checks.set(timed_checks);
+        invariant!(
+            timed_checks > 0 || self.is_empty() || !self.sending.borrow().lacks(&upto),
+            "a timer sends the records that are held back"
+        );
         self.await_growth();
     }
 
@@ -357,6 +387,8 @@ impl Replicas {
             published.await_growth(u64::MAX);
         } else if self.timed_checks.get() < 2 || self.waits_for_own() {
             published.await_growth(sending.batch_ends_at());
+        } else if let Some(own_records) = sending.at_once_from() {
+            published.await_growth(own_records);
         } else if self.cores.consensus_level() > 0 {
             published.await_unconfirmed();
         } else {
@@ -437,12 +469,15 @@ impl Replicas {
         self.needed_by_move.set(from);
     }
 
-    /// Tells the shards from which LSN on to retain their logs, for replicas and for moves of slots.
+    /// Tells the shards from which LSN on to retain their logs, for replicas, moves of slots and backups.
     pub fn retain_logs(&self) {
         for shard in self.cores.shards() {
             let by_move = self.needed_by_move.get().filter(|(of, _)| *of == shard).map(|(_, from)| from);
-            let from = self.attached.borrow().needs(shard).into_iter().chain(by_move).min();
-            let wanted = (from, self.attached.borrow().extra_log_bytes());
+            let by_backup = self.for_backups.borrow().needs(shard);
+            let backlog_bytes = by_backup.map_or(0, |_| self.cores.config().archive_backlog_bytes)
+                / self.cores.shards().count() as u64;
+            let from = self.attached.borrow().needs(shard).into_iter().chain(by_move).chain(by_backup).min();
+            let wanted = (from, self.attached.borrow().extra_log_bytes().max(backlog_bytes));
             if std::mem::replace(&mut self.retained.borrow_mut()[usize::from(shard.0)], wanted) != wanted {
                 let (from, room) = (from.map(|from| from.0), wanted.1);
                 self.cores.ask(0, shard, Replicate::HoldLog { from, room });
@@ -482,6 +517,9 @@ impl Replicas {
     }
 
     pub fn tick(self: &Rc<Self>) {
+        if knobs::are_on() {
+            self.unacknowledged.borrow_mut().log_acknowledged(&self.cores);
+        }
         self.count_good();
         if self.lacks_since.get().is_some() {
             self.update_quorum();
@@ -493,8 +531,18 @@ impl Replicas {
 
     fn show(&self) {
         let attached = self.attached.borrow();
+        let (mut times, ends) = (
+            self.log_times.borrow_mut(),
+            self.cores.shards().map(|of| self.cores.published_upto(of)).collect(),
+        );
+        let now_ms = steady_ms();
+        times.note(now_ms, ends);
+        let lag_ms = |applied: &[Lsn]| times.lag_ms(now_ms, applied);
         let (replicas, captures) =
-            (attached.facts_of(|of| !of.is_capture), attached.facts_of(|of| of.is_capture));
+            (attached.facts_of(|of| !of.is_capture, lag_ms), attached.facts_of(|of| of.is_capture, lag_ms));
+        times.forget_before(
+            now_ms - replicas.iter().chain(&captures).map(|of| of.behind_ms).max().unwrap_or(0),
+        );
         let Counts { full_syncs, partial_syncs, copies_begun, copies_joined } = &self.counts;
         self.cores.status.change(|status| {
             (status.followers, status.captures) = (replicas, captures);

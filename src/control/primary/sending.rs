@@ -3,6 +3,7 @@
 
 use super::attached::AttachedReplicas;
 use super::quorum::Quorum;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_engine::scheduler::messages::LogEnd;
 use std::time::Instant;
@@ -41,6 +42,26 @@ pub struct Sending {
     batch_ends_at: u64,
     /// Links of replicas that were slow to acknowledge urgent records, the most recent one last.
     slow: Vec<u64>,
+    load: Load,
+}
+
+/// Counts the own records of each `REPLICA_BATCH_INTERVAL`.
+struct Load {
+    /// When the interval began, and the number of own records then.
+    since: (Instant, u64),
+    is_high: bool,
+}
+
+impl Load {
+    fn update(&mut self, now: Instant, own: u64) {
+        let intervals = now.duration_since(self.since.0).div_duration_f64(limits::REPLICA_BATCH_INTERVAL);
+        let records = own.wrapping_sub(self.since.1).cast_signed() as f64;
+        let is_high = records > limits::REPLICA_AT_ONCE_RECORDS as f64 * intervals.max(1.0);
+        self.is_high |= is_high;
+        if intervals >= 1.0 {
+            *self = Load { since: (now, own), is_high };
+        }
+    }
 }
 
 /// Records that a client waits for, and the links whose acknowledgements are missing.
@@ -53,7 +74,33 @@ struct UnderWay {
 impl Sending {
     pub fn new(now: Instant) -> Sending {
         let (upto, slow) = (Vec::new(), Vec::new());
-        Sending { upto, notified: now, under_way: None, left: (now, 0), together: 1, batch_ends_at: 0, slow }
+        let load = Load { since: (now, 0), is_high: false };
+        Sending {
+            upto,
+            notified: now,
+            under_way: None,
+            left: (now, 0),
+            together: 1,
+            batch_ends_at: 0,
+            slow,
+            load,
+        }
+    }
+
+    pub(super) fn check(&self) {
+        invariant!(
+            !self.is_under_way() || self.batch_ends_at == 0,
+            "records wait for an acknowledgement or for a batch, not both"
+        );
+        invariant!(
+            self.under_way.as_ref().is_none_or(|of| !of.tickets.is_empty()),
+            "records wait only for an acknowledgement that some replica owes"
+        );
+    }
+
+    /// The number of own records from which all replicas are sent them at once. None under load.
+    pub(super) fn at_once_from(&self) -> Option<u64> {
+        (!self.load.is_high).then(|| self.left.1.wrapping_add(1))
     }
 
     /// Whether some link has not been notified of the logs up to here.
@@ -96,6 +143,7 @@ impl Sending {
             self.together = pending.clamp(1, self.together);
         }
         self.batch_ends_at = 0;
+        self.load.update(now, own);
         if !self.lacks(upto) {
             return Vec::new();
         }
@@ -106,7 +154,9 @@ impl Sending {
         // Links send whatever they find in the logs, so some may already have an acknowledgement for all of
         // it, and would get no other.
         first.retain(|ticket| owes_answer(attached, *ticket, upto));
+        let is_idle = !self.load.is_high && pending.cast_signed() > 0 && !self.is_under_way();
         if is_late
+            || is_idle
             || awaited == Awaited::All
             || now.duration_since(self.notified) >= limits::REPLICA_BATCH_INTERVAL
         {
@@ -169,13 +219,16 @@ mod tests {
         quorum: Quorum,
         attached: AttachedReplicas,
         now: Instant,
+        /// It counts as being under load, whatever is written.
+        is_loaded: bool,
     }
 
     impl Node {
         fn new(replicas: u64, level: u32) -> Node {
             let now = Instant::now();
             let (sending, quorum) = (Sending::new(now), Quorum::default());
-            let mut node = Node { sending, quorum, attached: AttachedReplicas::default(), now };
+            let mut node =
+                Node { sending, quorum, attached: AttachedReplicas::default(), now, is_loaded: true };
             (1..=replicas).for_each(|ticket| node.acknowledge(ticket, 0));
             node.quorum.regroup(None, &node.attached, None);
             node.quorum.update(level, &node.attached, std::iter::once(ShardId(0)));
@@ -192,6 +245,9 @@ mod tests {
         /// This many microseconds later, the log ends here. Returns the links that are notified.
         fn after(&mut self, micros: u64, lsn: u64, awaited: Awaited) -> Vec<u64> {
             self.now += Duration::from_micros(micros);
+            if self.is_loaded {
+                self.sending.load = Load { since: (self.now, lsn), is_high: true };
+            }
             let upto = [LogEnd { shard: ShardId(0), lsn }];
             let ends = Ends { upto: &upto, own: lsn };
             let mut due =
@@ -199,6 +255,19 @@ mod tests {
             due.sort_unstable();
             due
         }
+    }
+
+    #[test]
+    fn records_leave_in_batches_only_under_load() {
+        let (mut node, mut lsns) = (Node { is_loaded: false, ..Node::new(2, 0) }, 1..);
+        let mut sends = |every_us| {
+            let is_sent = |lsn: &u64| node.after(every_us, *lsn, Awaited::NoReplica) == [1, 2];
+            lsns.by_ref().take(1000).filter(is_sent).count()
+        };
+        assert_eq!(sends(300), 1000);
+        assert!(sends(20) < 80);
+        assert_eq!(sends(20), 5);
+        assert!(sends(300) > 970);
     }
 
     #[test]

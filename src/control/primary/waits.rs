@@ -4,6 +4,7 @@ use super::attached::AttachedReplicas;
 use crate::common::cores::Cores;
 use haypile_base::clock::steady_ms;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::CoreId;
@@ -66,6 +67,11 @@ impl Wait {
     }
 
     fn end(&self, cores: &Cores, reply: Reply) {
+        invariant!(
+            matches!(reply, Reply::Error(_) | Reply::Silent)
+                || !cores.published.is_replica() && self.is_here(cores),
+            "only the primary of a write confirms it"
+        );
         cores.respond(self.from, self.ticket, CoreResponse::Replication(reply));
     }
 }
@@ -137,12 +143,8 @@ impl Waits {
     /// Answers the clients whose deadline has passed.
     pub fn end_late(&mut self, cores: &Cores, attached: &AttachedReplicas) {
         let now_ms = steady_ms();
-        self.all.retain(|wait| {
-            let late = wait.until_ms <= now_ms;
-            if late {
-                wait.end(cores, wait.answer(cores, attached).0);
-            }
-            !late
-        });
+        for wait in self.all.extract_if(.., |wait| wait.until_ms <= now_ms) {
+            wait.end(cores, wait.answer(cores, attached).0);
+        }
     }
 }

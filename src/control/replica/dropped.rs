@@ -5,9 +5,11 @@
 
 use crate::common::log_reader::walk;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::limits::{DROPPED_KEPT_MAX, DROPPED_KEPT_MAX_BYTES, REPLICA_READ_BYTES};
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::SlotSet;
+use haypile_base::util::locked;
 use haypile_replication::protocol::encode::Encoder;
 use haypile_replication::protocol::history::{Diverged, DroppedTail, DroppedTails};
 use haypile_replication::protocol::position::{Position, SlotName};
@@ -21,8 +23,8 @@ use smallvec::SmallVec;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// The file with the records: `HEAD`, and then record messages, framed as on a replication link
 /// (`protocol::encode`).
@@ -126,7 +128,7 @@ impl Dropped {
         logs: &[Log],
         now_ms: u64,
     ) -> Result<SavedTails, String> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = locked(&self.turn);
         let failed = |error: io::Error| format!("{}: {error}", self.dir.display());
         let new = self.begin(now_ms).map_err(failed)?;
         let mut keys = ChangedKeys::of(tails.slots());
@@ -134,11 +136,16 @@ impl Dropped {
         let tails = tails.tails();
         let rewinds = tails.iter().filter_map(|tail| rewind(tail, &mut keys)).collect();
         let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
+        invariant!(saved.tails.iter().all(|tail| tail.records <= records), "each dropped record is saved");
         if records == 0 {
             remove(&new).map_err(failed)?;
             return Ok(saved);
         }
         self.finish(&new, primary, &mut saved).map_err(failed)?;
+        invariant!(
+            saved.path.as_ref().is_some_and(|path| !saved.removed.contains(path)),
+            "records are on disk when they are dropped"
+        );
         Ok(saved)
     }
 
@@ -150,7 +157,9 @@ impl Dropped {
         }
         let free =
             |name: &u64| ["", ".new"].iter().all(|end| !self.dir.join(format!("{name}{end}")).exists());
-        let name = (now_ms..).find(free).expect("there are enough numbers");
+        // The lowest names are removed first, so names must rise even if the clock was set back.
+        let newest = self.saved_dirs()?.last().and_then(|dir| moment(dir));
+        let name = (now_ms.max(newest.unwrap_or(0))..).find(free).expect("there are enough numbers");
         let new = self.dir.join(format!("{name}.new"));
         fs::create_dir(&new)?;
         Ok(new)
@@ -183,8 +192,7 @@ impl Dropped {
     fn saved_dirs(&self) -> io::Result<Vec<PathBuf>> {
         let mut saved = list(&self.dir, |name| name.parse::<u64>().is_ok())?;
         saved.retain(|dir| dir.join(RECORDS).is_file());
-        let moment = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u64>().ok();
-        saved.sort_unstable_by_key(moment);
+        saved.sort_unstable_by_key(|dir| moment(dir));
         Ok(saved)
     }
 
@@ -221,6 +229,10 @@ pub fn find(slots: Vec<Diverged>, logs: &[Log]) -> Result<DroppedTails, String> 
     }
     tails.find_forks();
     Ok(tails)
+}
+
+fn moment(saved: &Path) -> Option<u64> {
+    saved.file_name()?.to_str()?.parse().ok()
 }
 
 fn list(dir: &Path, wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
@@ -401,6 +413,18 @@ mod tests {
         add(100, DROPPED_KEPT_MAX_BYTES + 1);
         assert_eq!(dropped.remove_oldest().expect("it is done").len(), DROPPED_KEPT_MAX);
         assert_eq!(names(dropped.saved_dirs().expect("it is there")), ["100"]);
+    }
+
+    #[test]
+    fn records_that_are_saved_after_the_clock_was_set_back_are_not_removed_as_the_oldest() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (logs, dropped) = ([log(dir.path(), 5)], Dropped::new(dir.path()));
+        for now_ms in (0..=DROPPED_KEPT_MAX as u64).rev() {
+            let tails = find(diverged(3), &logs).expect("it can be read");
+            let saved =
+                dropped.save(&format!("host:{now_ms}"), tails, &logs, now_ms).expect("there is space");
+            assert!(saved.path.is_some_and(|path| path.exists()));
+        }
     }
 
     #[test]

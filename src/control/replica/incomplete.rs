@@ -4,12 +4,14 @@
 //! Here None stands for the slots of a link that replicates the entire node.
 
 use crate::common::blocking::blocking;
+use haypile_base::invariant;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{if_there, sync_dir};
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::published::Published;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -18,10 +20,7 @@ const NAME: &str = "incomplete";
 
 /// At a start, before any client is answered.
 pub fn recall(data_dir: &Path, published: &Published, is_sharded: bool) -> io::Result<()> {
-    let text = match fs::read_to_string(data_dir.join(NAME)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        text => text?,
-    };
+    let Some(text) = if_there(fs::read_to_string(data_dir.join(NAME)))? else { return Ok(()) };
     let slots = set::parse_all(text.trim()).map_err(|_| io::Error::other("it is no list of slots"))?;
     let accepts = if is_sharded { "PKCLUSTER SLOTSSLAVEOF NO ONE" } else { "REPLICAOF NO ONE FORCE" };
     tracing::warn!(
@@ -62,6 +61,10 @@ impl IncompleteFile {
             self.write(&all).await?;
             self.published.incomplete.set(all);
         }
+        invariant!(
+            self.data_dir.join(NAME).try_exists().unwrap_or(true),
+            "a start would know of the full sync"
+        );
         Ok(())
     }
 
@@ -99,7 +102,7 @@ impl IncompleteFile {
             let path = dir.join(NAME);
             let written = match text {
                 Some(text) => atomic_file::replace(&path, text.as_bytes()),
-                None => fs::remove_file(&path).and_then(|()| File::open(&dir)?.sync_all()),
+                None => fs::remove_file(&path).and_then(|()| sync_dir(&dir)),
             };
             written.map_err(|error| format!("{}: {error}", path.display()))
         })

@@ -8,21 +8,20 @@ use super::primaries::Primaries;
 use super::rewind::REWIND_STREAM;
 use super::saved_offset::SavedOffset;
 use crate::common::cores::{Answer, Cores, ShardState};
-use crate::common::earlier_releases::end_automatic_paging;
 use crate::common::latches::{Latches, MultiShardRecords};
 use crate::common::relay::Relay;
 use crate::common::wire::{LinkError, Wire};
 use crate::redis::from_redis;
+use connect::{Attempt, Greeted, NoLink};
 use divergence::KnownPrimary;
 use haypile_base::clock::steady_ms;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ShardBatch, SlotPosition};
-use haypile_io::peer::{CONNECT_WAIT, PeerNode};
-use haypile_io::tls::socket::Socket;
-use haypile_replication::protocol::PROTOCOL;
-use haypile_replication::protocol::handshake::Subscriber;
+use haypile_io::peer::CONNECT_WAIT;
 use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
 use haypile_replication::protocol::wire::Message;
@@ -38,33 +37,30 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+mod connect;
 mod divergence;
 mod partition;
 mod requests;
 mod side_messages;
 
-type Attempt = Result<Greeted, NoLink>;
-
-/// A connection to a primary that has accepted this node as its replica.
-pub(super) struct Greeted {
-    stream: Socket,
-    /// The bytes received after the handshake.
-    first: Vec<u8>,
-    /// The primary has written at least one record in its life.
-    has_written: bool,
+/// The result of a task of this link.
+enum TaskResult {
+    Connected(Box<Attempt>),
+    /// The answer to `Action::KeepDropped`.
+    Saved(Event),
+    Latched(Latches),
+    Rewind(RewindRecords),
+    Synced,
 }
 
-/// Why there is no connection.
-pub(super) enum NoLink {
-    Failed(String),
-    /// The primary is a Redis.
-    Redis,
-}
-
-impl From<std::io::Error> for NoLink {
-    fn from(error: std::io::Error) -> NoLink {
-        NoLink::Failed(error.to_string())
-    }
+/// The steps of one connection that the link waits for, in their order.
+enum Awaits {
+    Nothing,
+    /// By shard, until all have answered.
+    Positions(Vec<Option<ShardState>>),
+    Connection(JoinHandle<()>),
+    /// The sync of the logs that ends a full sync.
+    Sync(JoinHandle<()>),
 }
 
 /// What all links to primaries share.
@@ -82,8 +78,6 @@ pub(super) struct PrimaryLink {
     relay: Rc<Relay>,
     dropped: Arc<Dropped>,
     incomplete: Rc<IncompleteFile>,
-    /// Syncs the logs at the end of a full sync.
-    syncing: Option<JoinHandle<()>>,
     facts: Rc<RefCell<PrimaryLinkStatus>>,
     machine: Replica,
     /// Reused buffer for actions of the machine.
@@ -91,21 +85,14 @@ pub(super) struct PrimaryLink {
     ticket: u64,
     answers: UnboundedReceiver<Answer>,
     wire: Option<Wire>,
-    attempts: UnboundedSender<Attempt>,
-    attempted: UnboundedReceiver<Attempt>,
-    /// The connection attempt in progress. The result of any other attempt is ignored.
-    connecting: Option<JoinHandle<()>>,
-    /// The results of `Action::KeepDropped`.
-    save_sender: UnboundedSender<Event>,
-    save_results: UnboundedReceiver<Event>,
+    awaits: Awaits,
+    /// Each result comes with the ticket under which its task began.
+    result_sender: UnboundedSender<(u64, TaskResult)>,
+    results: UnboundedReceiver<(u64, TaskResult)>,
     known_primary: KnownPrimary,
     /// By shard.
     requests: Vec<ShardRequests>,
-    records: UnboundedSender<RewindRecords>,
-    made: UnboundedReceiver<RewindRecords>,
-    /// Positions by shard, until all shards have answered.
-    positions: Option<Vec<Option<ShardState>>>,
-    /// The number of replicated slots that had a record at that time.
+    /// The number of replicated slots that had a record before this connection.
     slots_here: usize,
     /// Shard batches that have not been sent to the shards yet, by shard.
     batches: Vec<Vec<ShardBatch>>,
@@ -115,8 +102,6 @@ pub(super) struct PrimaryLink {
     /// The last time at which no latches were held up by a full disk.
     unhindered_ms: u64,
     partition: Partition,
-    latches: UnboundedSender<Latches>,
-    latched: UnboundedReceiver<Latches>,
     durable: Vec<Lsn>,
     side_messages: SideMessages,
     /// The primary has turned out to be a Redis.
@@ -147,10 +132,7 @@ impl PrimaryLink {
         };
         let shards = node.logs.len();
         let (ticket, answers) = cores.route();
-        let (attempts, attempted) = unbounded_channel();
-        let (save_sender, save_results) = unbounded_channel();
-        let (records, made) = unbounded_channel();
-        let (latches, latched) = unbounded_channel();
+        let (result_sender, results) = unbounded_channel();
         let is_replica = slots.is_none() && cores.published.is_replica() && !cores.published.is_loading();
         let PrimaryLinkStatus { host, port, .. } = facts.borrow().clone();
         PrimaryLink {
@@ -161,24 +143,17 @@ impl PrimaryLink {
             ticket,
             answers,
             wire: None,
-            attempts,
-            attempted,
-            connecting: None,
-            save_sender,
-            save_results,
+            awaits: Awaits::Nothing,
+            result_sender,
+            results,
             known_primary: KnownPrimary { named, ..KnownPrimary::default() },
             requests: (0..shards).map(|_| ShardRequests::default()).collect(),
-            records,
-            made,
-            positions: None,
             slots_here: 0,
             batches: (0..shards).map(|_| Vec::new()).collect(),
             shared_records: MultiShardRecords::Idle,
             unhindered_ms: steady_ms(),
             partition: Partition::default(),
             abandoned: MultiShardRecords::Idle,
-            latches,
-            latched,
             durable: vec![Lsn::ZERO; shards],
             side_messages: SideMessages::begin(),
             is_redis: false,
@@ -188,7 +163,6 @@ impl PrimaryLink {
             relay,
             dropped,
             incomplete,
-            syncing: None,
         }
     }
 
@@ -222,15 +196,8 @@ impl PrimaryLink {
                         self.answered(shard, what);
                     }
                 }
-                attempt = self.attempted.recv() => self.connected(attempt.expect("the link holds a sender")).await,
-                save_results = self.save_results.recv() => self.handle(save_results.expect("the link holds a sender")),
-                latched = self.latched.recv() => {
-                    let batches = self.shared_records.latched(latched.expect("the link holds a sender"));
-                    self.send_batches(batches);
-                }
-                made = self.made.recv() => self.rewind_made(made.expect("the link holds a sender")),
+                result = self.results.recv() => self.task_ended(result.expect("the link holds a sender")).await,
                 refusal = requests::commit_ended(&mut self.shared_records) => self.committed(refusal),
-                () = ended(self.syncing.as_mut()) => self.end_full_sync().await,
                 Ok(()) = syncs.changed() => self.check_durable(),
                 _ = tick.tick() => self.tick().await,
             }
@@ -238,8 +205,7 @@ impl PrimaryLink {
         }
         self.handle(Event::Stop);
         self.end_batch();
-        self.end_attempt();
-        self.stop_syncing();
+        self.stop_waiting();
         self.end_commit().await;
         // This must come after all other requests to the shards.
         self.abandon();
@@ -248,6 +214,60 @@ impl PrimaryLink {
         if self.is_redis && self.slots.is_none() {
             self.replicate_from_redis(stopped).await;
         }
+    }
+
+    fn spawn(&self, task: impl Future<Output = TaskResult> + 'static) -> JoinHandle<()> {
+        let (sender, ticket) = (self.result_sender.clone(), self.ticket);
+        // If the link has ended, dropping the result releases its latches.
+        tokio::task::spawn_local(async move { drop(sender.send((ticket, task.await))) })
+    }
+
+    async fn task_ended(&mut self, (ticket, result): (u64, TaskResult)) {
+        match result {
+            // The task was for an earlier connection.
+            _ if ticket != self.ticket => {}
+            TaskResult::Connected(attempt) => self.connected(*attempt).await,
+            TaskResult::Saved(event) => self.handle(event),
+            TaskResult::Latched(latches) => {
+                let batches = self.shared_records.latched(latches);
+                self.send_batches(batches);
+            }
+            TaskResult::Rewind(records) => self.rewind_made(records),
+            TaskResult::Synced => self.end_full_sync().await,
+        }
+    }
+
+    fn wait_for(&mut self, next: Awaits) {
+        invariant!(matches!(self.awaits, Awaits::Nothing), "a link waits for one step at a time");
+        self.awaits = next;
+    }
+
+    fn stop_waiting(&mut self) {
+        if let Awaits::Connection(task) | Awaits::Sync(task) = &self.awaits {
+            task.abort();
+        }
+        self.awaits = Awaits::Nothing;
+    }
+
+    /// Runs after each batch of events.
+    fn check(&self) {
+        let link = self.machine.link();
+        let is_down = matches!(link, status::Link::Connect | status::Link::Connecting);
+        invariant!(self.wire.is_none() == is_down, "the socket is as the state {link:?} says");
+        invariant!(
+            matches!(self.awaits, Awaits::Connection(_)) == (link == status::Link::Connecting)
+                || self.is_redis,
+            "a task connects exactly while the state machine waits for that: {link:?}"
+        );
+        if let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
+            && let Some(offset) = self.machine.offset()
+        {
+            invariant!(
+                saved.offset() == Some(offset) && !saved.is_of_other(&node),
+                "the offset {offset} is saved when the primary learns of it"
+            );
+        }
+        self.check_requests();
     }
 
     async fn tick(&mut self) {
@@ -373,6 +393,9 @@ impl PrimaryLink {
             self.lost(&error.to_string());
         }
         self.note();
+        if knobs::are_on() {
+            self.check();
+        }
     }
 
     fn lost(&mut self, why: &str) {
@@ -401,6 +424,9 @@ impl PrimaryLink {
         {
             self.forget_offset();
         }
+        if knobs::are_on() {
+            self.check_action(&action);
+        }
         match action {
             Action::AskPositions => self.ask_positions(),
             Action::KeepDropped { slots, ends } => self.save_dropped(slots, ends),
@@ -414,9 +440,7 @@ impl PrimaryLink {
             Action::Copy { shard, table, slot, entries } => {
                 self.request(shard, Replicate::Copy { table, slot, entries });
             }
-            Action::Adopt { shard, slots } => {
-                self.request(shard, Replicate::Adopt(slots));
-            }
+            Action::Adopt { shard, slots } => self.request(shard, Replicate::Adopt(slots)),
             Action::Rewind { shard, slots } => {
                 let of = &mut self.requests[usize::from(shard.0)];
                 of.queued.push_back(Queued::Rewind(slots));
@@ -424,14 +448,18 @@ impl PrimaryLink {
             }
             Action::Disconnect => {
                 self.wire = None;
-                self.end_attempt();
+                if matches!(self.awaits, Awaits::Connection(_)) {
+                    self.stop_waiting();
+                }
             }
         }
     }
 
     /// Uses a new ticket, so that answers to earlier requests are ignored.
     fn ask_positions(&mut self) {
-        self.stop_syncing();
+        let commits = matches!(self.shared_records, MultiShardRecords::Committing { .. });
+        invariant!(!commits, "positions are asked for only after the link's transaction has ended");
+        self.stop_waiting();
         self.abandon();
         self.cores.end_route(self.ticket);
         (self.ticket, self.answers) = self.cores.route();
@@ -439,19 +467,19 @@ impl PrimaryLink {
         self.abandoned = std::mem::take(&mut self.shared_records);
         self.requests.iter_mut().for_each(|of| *of = ShardRequests::default());
         self.cores.shards().for_each(|shard| self.cores.ask(self.ticket, shard, Replicate::State));
-        self.positions = Some(self.cores.shards().map(|_| None).collect());
+        self.wait_for(Awaits::Positions(self.cores.shards().map(|_| None).collect()));
     }
 
     fn answered(&mut self, shard: ShardId, what: Replicated) {
         match what {
             Replicated::State { positions, upto } => {
-                let Some(all) = &mut self.positions else { return };
+                let Awaits::Positions(all) = &mut self.awaits else { return };
                 all[usize::from(shard.0)] = Some((positions, Lsn(upto)));
                 self.requests[usize::from(shard.0)].end_before = upto;
                 if all.iter().all(Option::is_some) {
                     self.abandoned = MultiShardRecords::Idle;
-                    let all = self.positions.take().expect("checked above").into_iter().flatten();
-                    let (positions, ends): (Vec<_>, Vec<_>) = all.unzip();
+                    let (positions, ends): (Vec<_>, Vec<_>) = all.drain(..).flatten().unzip();
+                    self.awaits = Awaits::Nothing;
                     let ends = self.cores.shards().zip(ends).collect();
                     let positions = positions.concat();
                     let replicated = |at: &&SlotPosition| {
@@ -475,6 +503,8 @@ impl PrimaryLink {
                 }
             }
             Replicated::Appended { stream, lsn, own } => {
+                let before = self.requests[usize::from(shard.0)].end_before;
+                invariant!(own > before, "{shard:?} answers for this connection: {own} is after {before}");
                 self.shared_records.shown(shard, stream, lsn);
                 self.handle(Event::Applied { shard, stream, lsn: Lsn(lsn), own: Lsn(own) });
             }
@@ -483,16 +513,7 @@ impl PrimaryLink {
             Replicated::Adopted { own } => self.handle(Event::Adopted { shard, own: Lsn(own) }),
             Replicated::Refused(why) => self.handle(Event::Refused { shard, why }),
             Replicated::Lent(snapshot) => self.rewind(shard, *snapshot),
-            Replicated::TermBegun(_)
-            | Replicated::Committed
-            | Replicated::Numbers(_)
-            | Replicated::InOffice { .. }
-            | Replicated::Files(_)
-            | Replicated::ShardFiles(_)
-            | Replicated::Store(_)
-            | Replicated::Switched(_) => {
-                unreachable!("this link asks for no such thing")
-            }
+            _ => unreachable!("this link asks for no such thing"),
         }
     }
 
@@ -523,31 +544,21 @@ impl PrimaryLink {
     }
 
     fn connect(&mut self) {
-        let (cores, attempts, facts) =
-            (self.cores.clone(), self.attempts.clone(), self.facts.borrow().clone());
+        let (cores, facts) = (self.cores.clone(), self.facts.borrow().clone());
         // Only full replicas ask for side messages. Nodes that replicate slots from each other would relay
         // the same messages for ever.
         let has_all = self.slots.is_none();
-        self.connecting = Some(tokio::task::spawn_local(async move {
-            let made =
-                timeout(CONNECT_WAIT, request_replication(&cores, &facts.host, facts.port, has_all)).await;
-            let made = made.unwrap_or_else(|_| Err(NoLink::Failed("the primary does not answer".into())));
-            // The link may have ended.
-            let _ = attempts.send(made);
-        }));
-    }
-
-    fn end_attempt(&mut self) {
-        if let Some(connecting) = self.connecting.take() {
-            connecting.abort();
-            while self.attempted.try_recv().is_ok() {}
-        }
+        self.wait_for(Awaits::Connection(self.spawn(async move {
+            let attempt = connect::request_replication(&cores, &facts.host, facts.port, has_all);
+            let silent = |_| Err(NoLink::Failed("the primary does not answer".into()));
+            TaskResult::Connected(timeout(CONNECT_WAIT, attempt).await.unwrap_or_else(silent).into())
+        })));
     }
 
     async fn connected(&mut self, attempt: Attempt) {
-        if self.connecting.take().is_none() {
-            return;
-        }
+        // The state machine may have given up just after the task ended.
+        let Awaits::Connection(_) = self.awaits else { return };
+        self.awaits = Awaits::Nothing;
         match attempt {
             Ok(Greeted { stream, first, has_written }) => {
                 self.known_primary.has_written = has_written;
@@ -639,38 +650,4 @@ async fn ready(wire: Option<&Wire>) -> std::io::Result<()> {
         Some(wire) => wire.ready().await,
         None => std::future::pending().await,
     }
-}
-
-/// Never ready while there is no task.
-async fn ended(task: Option<&mut JoinHandle<()>>) {
-    match task {
-        Some(task) => task.await.expect("only a task that is no longer awaited is aborted"),
-        None => std::future::pending().await,
-    }
-}
-
-/// Connects to the primary and sends HAYPILE-FOLLOW.
-async fn request_replication(cores: &Cores, host: &str, port: u16, wants_side_messages: bool) -> Attempt {
-    let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
-    let info = primary.ask(&["INFO", "replication"]).await?;
-    // An error says nothing about pages.
-    let lacks_pages = info.as_ref().is_ok_and(|info| !info.lines().any(|line| line == "sorted_set_pages:1"));
-    let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
-    let (config, protocol) = (cores.config(), PROTOCOL.to_string());
-    let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
-    let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "pages", "news"];
-    let mut said = primary.ask(&words[..words.len() - usize::from(!wants_side_messages)]).await?;
-    if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
-        // A node of an older release uses the connection's address, and supports no extras.
-        said = primary.ask(&words[..3]).await?;
-    }
-    said.map_err(|why| match from_redis::is_unknown(&why) {
-        true => NoLink::Redis,
-        false => NoLink::Failed(format!("the primary answers: {why}")),
-    })?;
-    if lacks_pages {
-        end_automatic_paging(&cores.node, "the primary does not use them").await;
-    }
-    let (stream, first) = primary.into_parts();
-    Ok(Greeted { stream, first, has_written })
 }

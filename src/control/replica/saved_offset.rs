@@ -9,11 +9,12 @@
 use crate::redis::from_redis::SavedResume;
 use haypile_base::clock::steady_ms;
 use haypile_base::node_id::NodeId;
+use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_replication::protocol::status::SharedStatus;
 use haypile_storage::binlog::Lsn;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,10 +57,8 @@ impl Saved {
 
     /// None: there is no file, or it says nothing that counts.
     fn read(data_dir: &Path) -> Option<Saved> {
-        let bytes = match fs::read(data_dir.join(NAME)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return None,
-            read => read.inspect_err(|error| tracing::warn!(%error, "{NAME} cannot be read")).ok()?,
-        };
+        let read = if_there(fs::read(data_dir.join(NAME)));
+        let bytes = read.inspect_err(|error| tracing::warn!(%error, "{NAME} cannot be read")).ok()??;
         let (sum, text) = str::from_utf8(bytes.split(|byte| *byte == b'\n').next()?).ok()?.split_once(' ')?;
         let is_intact = u32::from_str_radix(sum, 16) == Ok(crc32fast::hash(text.as_bytes()));
         serde_json::from_str(text).ok().filter(|saved: &Saved| is_intact && saved.format == FORMAT)
@@ -106,10 +105,7 @@ fn recover(data_dir: &Path, logs: &[Lsn]) -> io::Result<()> {
 
 /// Removes the file, because this node accepts writes of its own from now on.
 pub fn discard(data_dir: &Path) -> io::Result<()> {
-    match fs::remove_file(data_dir.join(NAME)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    remove_if_there(data_dir.join(NAME))
 }
 
 fn open(data_dir: &Path) -> io::Result<File> {
@@ -117,6 +113,7 @@ fn open(data_dir: &Path) -> io::Result<File> {
 }
 
 /// The file, as the link to a primary keeps it.
+#[derive(Default)]
 pub struct SavedOffset {
     data_dir: PathBuf,
     host: String,
@@ -136,13 +133,13 @@ impl SavedOffset {
             data_dir: data_dir.to_owned(),
             host,
             port,
-            file: None,
             saved: Saved::read(data_dir),
-            awaited: None,
-            syncing: None,
-            synced_ms: 0,
-            has_failed: false,
+            ..SavedOffset::default()
         }
+    }
+
+    pub(super) fn offset(&self) -> Option<u64> {
+        self.saved.as_ref().map(|saved| saved.newest.offset)
     }
 
     /// Whether the file has an offset of another primary than `node`.

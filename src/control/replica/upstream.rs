@@ -7,6 +7,7 @@ use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use haypile_base::config::{Config, role};
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_replication::protocol::status::PrimaryLinkStatus;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -35,6 +36,10 @@ pub struct Upstream {
     history_cleared: Cell<bool>,
     /// Held while the role is written, so that the newest one is written last.
     storing: Mutex<()>,
+    /// Held during a promotion, because `link` is None long before a promotion is complete.
+    promoting: Mutex<()>,
+    /// Whether the role that this process has last stored is that of a replica.
+    pub(crate) stored_as_replica: Cell<Option<bool>>,
 }
 
 impl Upstream {
@@ -49,6 +54,8 @@ impl Upstream {
             successor: RefCell::default(),
             history_cleared: Cell::default(),
             storing: Mutex::default(),
+            promoting: Mutex::default(),
+            stored_as_replica: Cell::default(),
         }
     }
 
@@ -118,8 +125,9 @@ impl Upstream {
     async fn store(&self, primary: impl FnOnce() -> Option<(String, u16)>) -> Result<(), ClientError> {
         let _turn = self.storing.lock().await;
         let (config, primary) = (Config::clone(&self.cores.config()), primary());
+        let is_replica = primary.is_some();
         let store = move || role::store(&config, primary.as_ref().map(|(host, port)| (&**host, *port)));
-        blocking(store).await.map_err(|why| {
+        blocking(store).await.map(|()| self.stored_as_replica.set(Some(is_replica))).map_err(|why| {
             tracing::error!(why, "the node's role cannot be stored");
             let why = why.replace(['\r', '\n'], " ");
             ClientError::new(format!("ERR the role cannot be stored, so a restart would undo it: {why}"))
@@ -128,6 +136,7 @@ impl Upstream {
 
     /// Stops replicating and becomes a primary, with a new term. During a full sync that needs `force`.
     pub async fn promote(&self, force: bool) -> Result<(), ClientError> {
+        let _turn = self.promoting.lock().await;
         let check =
             || if !force && self.cores.published.incomplete.is_node() { Err(INCOMPLETE) } else { Ok(()) };
         check()?;
@@ -154,6 +163,8 @@ impl Upstream {
                 if let Err(error) = saved_offset::discard(&self.cores.node.data_dir) {
                     tracing::warn!(%error, "the offset at the former primary could not be removed");
                 }
+                invariant!(self.stored_as_replica.get() == Some(false), "a primary has stored its role");
+                invariant!(check().is_ok(), "a node with incomplete data is promoted only by force");
                 self.cores.published.note_promotion();
                 self.cores.published.set_replica(false);
                 self.show();

@@ -8,14 +8,14 @@ use crate::primary::replicas::Replicas;
 use haypile_base::limits;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_base::slot::{ShardId, TableId};
-use haypile_cluster::layout;
+use haypile_base::slot::{ShardId, Slot};
+use haypile_base::{invariant, sometimes};
+use haypile_cluster::layout::RestrictedTables;
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::{LAST_MAP_TICKET, Pause, SlotMap};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub struct Changes {
     awaited: RefCell<Option<(TableSlots, u64, Change)>>,
     /// How often the right has been asked for since the start.
     requests: Cell<u64>,
-    /// In a cluster: the tables that are served only while all their slots have one primary.
-    pub single_tables: RefCell<BTreeSet<TableId>>,
+    /// In a cluster: the tables that are not always served.
+    pub restricted: RefCell<RestrictedTables>,
     /// In a cluster: the slots that the cores were last told to serve.
     served: RefCell<TableSlots>,
     /// When to try again to take over the slots whose records of transactions are damaged, if there are such.
@@ -58,10 +58,33 @@ impl Changes {
             turn: Arc::default(),
             awaited: RefCell::default(),
             requests: Cell::default(),
-            single_tables: RefCell::default(),
+            restricted: RefCell::default(),
             served: RefCell::default(),
             recover_at: Cell::default(),
         }
+    }
+
+    pub fn served(&self) -> TableSlots {
+        self.served.borrow().clone()
+    }
+
+    pub fn is_under_way(&self) -> bool {
+        self.turn.try_lock().is_err()
+    }
+
+    pub fn are_paused(&self, slots: &TableSlots) -> bool {
+        let map = self.cores.node.map();
+        set::each(slots).all(|(table, slot)| map.is_paused(table, slot))
+    }
+
+    /// For assertions: the slots of which `slots.toml` makes this node the primary. None if the disk does not tell.
+    pub fn own_on_disk(&self) -> Option<TableSlots> {
+        Some(files::read(&files::path(&self.cores.node.data_dir)).ok()??.own())
+    }
+
+    fn with_turn(self: &Rc<Self>, turn: OwnedMutexGuard<()>) -> Change {
+        invariant!(self.cores.node.map().pause().is_none(), "no change leaves slots paused");
+        Change { of: self.clone(), _turn: turn }
     }
 
     /// Lets the cores serve the slots whose records of transactions have been healed.
@@ -81,12 +104,12 @@ impl Changes {
     /// Like `begin`, however long it takes.
     pub async fn begin_some_time(self: &Rc<Self>) -> Change {
         self.requests.update(|requests| requests + 1);
-        Change { of: self.clone(), _turn: self.turn.clone().lock_owned().await }
+        self.with_turn(self.turn.clone().lock_owned().await)
     }
 
     /// Takes the right if no task holds it or waits for it. This does not count among the `requests`.
     pub fn begin_if_free(self: &Rc<Self>) -> Option<Change> {
-        Some(Change { of: self.clone(), _turn: self.turn.clone().try_lock_owned().ok()? })
+        Some(self.with_turn(self.turn.clone().try_lock_owned().ok()?))
     }
 
     /// How often the right has been asked for: a change that can wait gives way when this grows.
@@ -119,6 +142,7 @@ impl Change {
     /// Lets no command begin on these slots, and waits until no earlier one uses them. Not written to disk, so a crash
     /// ends it. False if some command takes too long.
     pub async fn pause(&self, pause: Pause) -> bool {
+        invariant!(self.cores().node.map().pause().is_none(), "a pause does not replace another");
         let paused = self.cores().node.map().paused(Some(pause));
         timeout(limits::SLOT_HOLD_WAIT, self.announce(paused, true)).await.is_ok()
     }
@@ -143,6 +167,10 @@ impl Change {
 
     /// Brings roles into force, and waits until no command uses slots that this node loses. Ends a pause.
     pub async fn assign(&self, next: Assignment) {
+        invariant!(
+            self.of.own_on_disk().is_none_or(|own| own == next.own()),
+            "slots are gained and given up on disk first"
+        );
         // Draining is needed only if slots are lost. Otherwise no command can do harm, and a long one would
         // hold up an election.
         let before = self.cores().node.assigned();
@@ -162,7 +190,7 @@ impl Change {
         self.announce(map, loses).await;
     }
 
-    /// Sends the cores the same roles again, after `single_tables` has changed.
+    /// Sends the cores the same roles again, after `restricted` has changed.
     pub async fn announce_again(&self) {
         self.announce(self.cores().node.map(), false).await;
     }
@@ -194,12 +222,23 @@ impl Change {
         placements.set_changing(true);
         let (file, map, after) = (files::placement_path(&node.data_dir), node.map(), next.clone());
         let before = map.placement().clone();
+        let stands_still = |slot: Slot| {
+            self.cores().published.disks.has_failed(before.shard_of(slot))
+                || matches!(map.pause(), Some(Pause::ToShard(paused)) if paused.contains(&slot))
+        };
+        invariant!(
+            (0..next.slots())
+                .map(Slot)
+                .all(|slot| next.shard_of(slot) == before.shard_of(slot) || stands_still(slot)),
+            "slots change shards only when no command uses them"
+        );
         let write = move || files::write_placement(&file, &before, &after);
         let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten();
         if let Err(error) = written {
             placements.set_changing(false);
             return Err(format!("writing placement.toml failed: {error}"));
         }
+        sometimes!(PlacementStored);
         placements.note_committed();
         // The slots stay paused, because no core may serve them on the new shard before all cores know of it.
         self.announce(map.placed(next), false).await;
@@ -213,21 +252,25 @@ impl Change {
     async fn announce(&self, map: SlotMap, drain: bool) {
         *self.cores().node.map.borrow_mut() = map.clone();
         let for_clients = |(roles, own): (&Arc<Assignment>, &Arc<Peer>)| {
-            layout::roles_for_clients(roles, &self.of.single_tables.borrow(), own)
+            self.of.restricted.borrow().roles_for_clients(roles, own)
         };
         let mut map = match map.assigned().zip(map.own()).and_then(for_clients) {
-            Some(roles) => map.assign(Some(Arc::new(roles))),
+            Some(roles) => map
+                .assign(Some(Arc::new(roles)))
+                .with_restoring(self.of.restricted.borrow().restoring.clone()),
             None => map,
         };
         if let Some((roles, own)) = map.assigned().zip(map.own()) {
             // No command may find the keys of a prepared transaction unlatched.
-            let gained = set::without(&roles.own(), &self.of.served.replace(roles.own()));
-            let unrecovered = self.recover_transactions(gained).await;
+            // Gained slots count as served only after their recovery, because `pause` may stop waiting for it.
+            let led = roles.own();
+            let before = self.of.served.replace_with(|served| set::common(served, &led));
+            let unrecovered = self.recover_transactions(set::without(&led, &before)).await;
+            self.of.served.replace(set::without(&led, &unrecovered));
             self.of.recover_at.set((!unrecovered.is_empty()).then(|| Instant::now() + RECOVER_EVERY));
             if !unrecovered.is_empty() {
                 let mut served = Assignment::clone(roles);
                 served.set_all(&unrecovered, &Role::Leaving(own.clone()));
-                self.of.served.replace(served.own());
                 map = map.assign(Some(Arc::new(served)));
                 // Clients wait only for the first attempt to heal them.
                 if !self.cores().published.damage.lock().why_unhealed.is_empty() {
@@ -276,5 +319,18 @@ mod tests {
         assert!(losing.as_mut().poll(waking).is_pending());
         changes.replicas.forget(1);
         assert_eq!(cores.published.acknowledged(ShardId(0), 1), Some(Lsn::ZERO));
+    }
+
+    #[test]
+    fn slots_are_not_served_if_the_recovery_of_their_transactions_was_given_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let cores = cores(dir.path());
+        write_slots(&cores);
+        let map = cores.node.map().reached_at(Peer::parse("here:1").map(Arc::new));
+        let changes = Rc::new(Changes::new(cores.clone(), Rc::new(Replicas::new(cores))));
+        let change = changes.begin_if_free().unwrap();
+        let waking = &mut Context::from_waker(Waker::noop());
+        assert!(Box::pin(change.announce(map, true)).as_mut().poll(waking).is_pending());
+        assert!(changes.served().is_empty());
     }
 }

@@ -4,9 +4,7 @@ use crate::common::cores::Cores;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_engine::scheduler::messages::{
-    CoreRequest, CoreResponse, Replicate, Replicated, ReplicationSnapshot,
-};
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, ReplicationSnapshot};
 use haypile_io::runtime::priority::give_way;
 use haypile_storage::store::{Digest, StoreError};
 use std::cell::RefCell;
@@ -81,22 +79,13 @@ impl Digests {
     /// Takes a snapshot of these slots. Writes after this returns are not in it. The snapshots of several
     /// shards are consistent only if no client writes to the slots meanwhile.
     pub async fn begin(&self, slots: TableSlots) -> Digesting {
-        let map = self.cores.node.map();
-        let shards: BTreeSet<ShardId> = slots.values().flatten().map(|slot| map.shard_of(*slot)).collect();
-        self.begin_of(&shards, false, slots).await
+        self.begin_of(&self.cores.shards_of(slots.values().flatten()), false, slots).await
     }
 
     /// Like `begin`, for some shards. With `hidden`, it reads the slots that are hidden there because they
     /// belong to another shard.
     pub async fn begin_of(&self, shards: &BTreeSet<ShardId>, hidden: bool, slots: TableSlots) -> Digesting {
-        let snapshot = self.cores.ask_these(shards, |_| Replicate::Lend { hidden }).await;
-        let snapshot: Vec<ReplicationSnapshot> = snapshot
-            .into_iter()
-            .map(|snapshot| match snapshot {
-                Replicated::Lent(snapshot) => *snapshot,
-                _ => unreachable!("every shard was asked for a way to read it"),
-            })
-            .collect();
+        let snapshot = self.cores.snapshots(shards, hidden).await;
         let slots = Arc::new(slots);
         let (take, mut taken) = channel(snapshot.len().max(1));
         let begin = |snapshot| {

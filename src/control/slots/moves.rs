@@ -15,6 +15,8 @@ use std::cell::{Cell, OnceCell};
 use std::pin::Pin;
 use std::rc::Rc;
 
+pub type Outcome<'r, E> = Pin<Box<dyn Future<Output = Result<(), E>> + 'r>>;
+
 /// What a move needs from the cluster, whose map decides who owns slots. `cluster::Cluster` implements it.
 pub trait ClusterControl {
     /// # Errors
@@ -26,17 +28,10 @@ pub trait ClusterControl {
 
     /// Moves slots by a placement request. The map then names the new copy before it is made, so the target
     /// keeps it whatever happens. No other change may be under way on this node.
-    fn move_copies<'r>(
-        self: Rc<Self>,
-        slots: (TableId, &'r SlotSet),
-        to: &'r Peer,
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
+    fn move_copies<'r>(self: Rc<Self>, slots: (TableId, &'r SlotSet), to: &'r Peer) -> Outcome<'r, String>;
 
     /// Cancels the request of `move_copies`.
-    fn keep_copies<'r>(
-        self: Rc<Self>,
-        slots: (TableId, &'r SlotSet),
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
+    fn keep_copies<'r>(self: Rc<Self>, slots: (TableId, &'r SlotSet)) -> Outcome<'r, String>;
 
     /// Makes another node the primary of slots that this node leads. They must be paused, and the other node
     /// must have caught up.
@@ -44,7 +39,7 @@ pub trait ClusterControl {
         self: Rc<Self>,
         slots: (TableId, &'r SlotSet),
         to: &'r NodeId,
-    ) -> Pin<Box<dyn Future<Output = Result<(), MoveFailure>> + 'r>>;
+    ) -> Outcome<'r, MoveFailure>;
 
     /// Must be called after `hand_over`, before the slots are resumed. It recomputes the lease, in case this
     /// node still has them.
@@ -52,10 +47,7 @@ pub trait ClusterControl {
 
     /// Notes that an operator has chosen the shard of these slots, so the node no longer moves them by
     /// itself.
-    fn leave_to_operator<'r>(
-        self: Rc<Self>,
-        slots: &'r SlotSet,
-    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + 'r>>;
+    fn leave_to_operator<'r>(self: Rc<Self>, slots: &'r SlotSet) -> Outcome<'r, String>;
 
     /// The roles of this node according to the newest map.
     fn roles(&self) -> Assignment;

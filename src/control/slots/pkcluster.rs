@@ -7,14 +7,13 @@ use crate::primary::attached::AttachedReplica;
 use crate::primary::lag::ReplicaLag;
 use haypile_base::error::ClientError;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::{Peer, Role};
 use haypile_base::slot::set::{self, NoSlots};
-use haypile_base::slot::{ShardId, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_engine::scheduler::messages::SlotsRequest;
 use haypile_replication::protocol::position::{Position, Positions, SlotName};
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
-use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -167,8 +166,7 @@ async fn show(orders: &Orders, table: TableId, slots: Option<&[u8]>) -> Result<S
         Some(slots) => set::parse(slots, count).map_err(|_| invalid)?,
     };
     let positions: Positions = orders.cores.positions().await.into_iter().collect();
-    let map = orders.cores.node.map();
-    let shards: BTreeSet<ShardId> = slots.iter().map(|slot| map.shard_of(*slot)).collect();
+    let shards = orders.cores.shards_of(&slots);
     let is_asked_for = |replica: &AttachedReplica| slots.iter().any(|slot| replica.has(table, *slot));
     let replicas = orders.replicas.nodes().into_iter().filter(is_asked_for);
     let all_replicas: Vec<ReplicaLag> =

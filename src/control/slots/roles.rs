@@ -9,10 +9,12 @@ use crate::common::cores::Cores;
 use crate::replica::discard::Discard;
 use crate::replica::links::{Link, LinkTo, Links};
 use crate::replica::primaries::Primaries;
+use haypile_base::knobs;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_base::{invariant, sometimes};
 use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus, SlotCounts};
 use haypile_storage::binlog::epoch_term;
@@ -163,6 +165,30 @@ impl Roles {
         wanted
     }
 
+    /// The slots to which links may write.
+    pub fn linked(&self) -> TableSlots {
+        set::of(self.slot_links.borrow().values().flat_map(|of| set::each(&of.slots)))
+    }
+
+    /// Under these roles each slot has one writer: this node, or one link to its primary.
+    fn check_links(&self, roles: &Assignment) {
+        if !knobs::are_on() {
+            return;
+        }
+        let links = self.slot_links.borrow();
+        for (name, of) in links.iter() {
+            let replica = Role::Follows(name.0.clone());
+            for (table, slot) in set::each(&of.slots) {
+                let role = roles.role(table, slot);
+                invariant!(*role == replica, "{name:?} writes {slot:?} only for a replica: {role:?}");
+            }
+            invariant!(
+                links.iter().all(|(other, its)| other == name || !set::meet(&of.slots, &its.slots)),
+                "no other link writes the slots of {name:?}"
+            );
+        }
+    }
+
     /// Whether some link has not begun yet.
     pub fn lacks_links(&self) -> bool {
         let links = self.slot_links.borrow();
@@ -197,10 +223,7 @@ impl Roles {
         let assigned = self.assigned();
         let positions = self.cores.positions().await;
         let left = |at: &&SlotPosition| !assigned.role(at.table, at.slot).is_here();
-        let mut gone = TableSlots::new();
-        for at in positions.iter().filter(left) {
-            gone.entry(at.table).or_default().insert(at.slot);
-        }
+        let mut gone = set::of(positions.iter().filter(left).map(|at| (at.table, at.slot)));
         let unnamed: Vec<TableId> = gone.keys().copied().filter(|table| self.is_forgotten(*table)).collect();
         if !unnamed.is_empty() {
             gone.retain(|table, _| !unnamed.contains(table));
@@ -248,8 +271,13 @@ impl Roles {
         let before = self.assigned();
         self.end_links(&next, discard).await;
         let gained = set::without(&next.own(), &before.own());
+        invariant!(
+            gained.is_empty() || self.cores.node.cluster.is_none(),
+            "in a cluster, only `begin_terms` makes a primary"
+        );
+        self.check_links(&next);
         // The new term begins after all records that came from other nodes.
-        let gained = self.shards_of(&gained);
+        let gained = self.cores.shards_of(gained.values().flatten());
         self.cores.ask_these(&gained, |_| Replicate::BeginTerm).await;
         self.enter(change, next, discard).await
     }
@@ -263,15 +291,19 @@ impl Roles {
         terms: &NewTerms,
     ) -> Result<(), String> {
         self.end_links(&next, &TableSlots::new()).await;
+        self.check_links(&next);
+        invariant!(
+            set::of(terms.values().flat_map(set::each)) == set::without(&next.own(), &self.assigned().own()),
+            "a term begins for exactly the slots that are gained"
+        );
         // The quorum must cover these slots before any core can acknowledge a write to them.
         self.changes.replicas.expect_to_write(next.own());
         let map = self.cores.node.map();
         for ((epoch, anew), slots) in terms {
-            let (term, shards) = (epoch_term(*epoch, fastrand::u64(..)), self.shards_of(slots));
-            let all =
-                || slots.iter().flat_map(|(table, slots)| slots.iter().map(move |slot| (*table, *slot)));
+            let (term, shards) =
+                (epoch_term(*epoch, fastrand::u64(..)), self.cores.shards_of(slots.values().flatten()));
             let open = |shard| {
-                let slots = all().filter(|(_, slot)| map.shard_of(*slot) == shard).collect();
+                let slots = set::each(slots).filter(|(_, slot)| map.shard_of(*slot) == shard).collect();
                 Replicate::TakeOffice { slots, term, anew: *anew }
             };
             let opened = self.cores.ask_these(&shards, open).await;
@@ -281,6 +313,7 @@ impl Roles {
                 }
             }
         }
+        sometimes!(TermOpened, !terms.is_empty());
         let entered = self.enter(change, next, &TableSlots::new()).await;
         self.changes.replicas.expect_to_write(TableSlots::new());
         entered
@@ -289,6 +322,11 @@ impl Roles {
     /// Brings roles into force for which everything is prepared.
     async fn enter(&self, change: &Change, next: Assignment, discard: &TableSlots) -> Result<(), String> {
         let before = self.assigned();
+        invariant!(
+            before.here().keys().all(|table| next.slots(*table) == before.slots(*table)),
+            "a table is emptied before it is removed"
+        );
+        invariant!(!set::meet(discard, &next.own()), "a primary does not discard its data");
         if let Err(why) = change.persist(&next).await {
             self.start_links(&TableSlots::new(), &TableSlots::new(), false);
             return Err(why);
@@ -324,6 +362,8 @@ impl Roles {
 
     /// Empties slots, as if they had never been written.
     async fn empty(&self, slots: &TableSlots) {
+        invariant!(!set::meet(slots, &self.assigned().here()), "only slots that were given up are emptied");
+        invariant!(!set::meet(slots, &self.linked()), "no link writes slots that are being emptied");
         let mut positions = self.cores.positions().await;
         positions.retain(|at| set::holds(slots, at.table, at.slot));
         positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
@@ -331,11 +371,6 @@ impl Roles {
         let shards: BTreeSet<ShardId> = positions.iter().map(|at| map.shard_of(at.slot)).collect();
         let of = |shard| positions.iter().filter(|at| map.shard_of(at.slot) == shard).copied().collect();
         self.cores.ask_these(&shards, |shard| Replicate::Adopt(of(shard))).await;
-    }
-
-    fn shards_of(&self, slots: &TableSlots) -> BTreeSet<ShardId> {
-        let map = self.cores.node.map();
-        slots.values().flatten().map(|slot| map.shard_of(*slot)).collect()
     }
 
     /// Ends the links whose slots change.
@@ -394,6 +429,8 @@ impl Roles {
             let link = self.links.begin(to, discard, None);
             links.insert(name, SlotLink { slots, arriving: arriving.clone(), link });
         }
+        drop(links);
+        self.check_links(&self.assigned());
         self.cores.note_slots_changed();
     }
 }

@@ -61,7 +61,8 @@ pub trait Move {
 /// Runs a move from its beginning to its clean-up.
 pub async fn run(slots: &mut impl Move, progress: &Progress) -> Result<(), String> {
     let moved = copy_and_hand_over(slots, progress).await;
-    if let Err(MoveFailure::Before(_)) = moved {
+    // New roles end a pause, but a node of a cluster may have failed to write them. Then its lease keeps clients away.
+    if moved.is_err() {
         slots.resume().await;
     }
     slots.clean_up(moved).await
@@ -127,13 +128,14 @@ mod tests {
     use super::*;
     use haypile_base::slot::set::SlotSet;
 
-    /// A move whose comparison never ends.
-    struct Endless<'p> {
+    /// A move whose comparison is cancelled, or whose hand-over has an unknown outcome.
+    struct Failing<'p> {
         progress: &'p Progress,
         resumed: u32,
+        is_cancelled: bool,
     }
 
-    impl Move for Endless<'_> {
+    impl Move for Failing<'_> {
         type Snapshots = ();
 
         const SLOW: &'static str = "nothing";
@@ -159,12 +161,15 @@ mod tests {
         }
 
         async fn compare(&mut self, (): ()) -> Result<(), String> {
+            if !self.is_cancelled {
+                return Ok(());
+            }
             assert!(self.progress.cancel(), "it is under way");
             std::future::pending().await
         }
 
         async fn hand_over(&mut self) -> Result<(), MoveFailure> {
-            unreachable!("it was cancelled before")
+            Err(MoveFailure::Unknown("the disk fails".into()))
         }
 
         async fn clean_up(&mut self, moved: Result<(), MoveFailure>) -> Result<(), String> {
@@ -176,9 +181,17 @@ mod tests {
     fn a_move_is_cancelled_while_data_is_compared() {
         let progress = Progress::default();
         progress.begin(None, SlotSet::new(), "there".into());
-        let mut slots = Endless { progress: &progress, resumed: 0 };
+        let mut slots = Failing { progress: &progress, resumed: 0, is_cancelled: true };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it is made");
         assert_eq!(runtime.block_on(run(&mut slots, &progress)), Err("it was cancelled".into()));
+        assert_eq!(slots.resumed, 2, "after the snapshots, and at the end");
+    }
+
+    #[tokio::test]
+    async fn slots_do_not_stay_paused_after_a_hand_over_with_an_unknown_outcome() {
+        let progress = Progress::default();
+        let mut slots = Failing { progress: &progress, resumed: 0, is_cancelled: false };
+        assert_eq!(run(&mut slots, &progress).await, Err("the disk fails".into()));
         assert_eq!(slots.resumed, 2, "after the snapshots, and at the end");
     }
 }

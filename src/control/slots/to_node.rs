@@ -17,10 +17,10 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_base::{invariant, sometimes};
 use haypile_engine::routing::topology::Pause;
 use haypile_io::peer::{Line, PeerNode};
 use haypile_storage::binlog::Lsn;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -60,8 +60,17 @@ struct ToNode<'m> {
     own: Peer,
     /// This move has made the other node a replica of the slots, and must undo that if it fails.
     has_started_replica: bool,
+    stage: Stage,
+}
+
+/// What is known of the other node's copy.
+#[derive(Debug, PartialEq, Eq)]
+enum Stage {
+    Copying,
     /// The next pause is that of the hand-over.
-    is_compared: bool,
+    Compared,
+    /// The slots are paused, and the other node has all their records. Outside a cluster, it has synced them.
+    Complete,
 }
 
 impl<'m> ToNode<'m> {
@@ -95,7 +104,7 @@ impl<'m> ToNode<'m> {
             node,
             own,
             has_started_replica: false,
-            is_compared: false,
+            stage: Stage::Copying,
         })
     }
 
@@ -131,12 +140,14 @@ impl<'m> ToNode<'m> {
 
     /// Makes the other node stop replicating the slots.
     async fn undo(&self) -> Result<(), String> {
-        let failed = |why: std::io::Error| why.to_string();
-        let mut there = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port)
-            .await
-            .map_err(failed)?;
+        invariant!(self.is_primary(), "the other node drops only slots that this node still leads");
         let words = self.words("dropslots", &[&self.own.host, &self.own.port.to_string()]);
-        self.said(there.ask_within(limits::SLOT_PEER_WAIT, &words).await).map(drop)
+        self.ask_on_new_connection(limits::SLOT_PEER_WAIT, &words).await.map(drop)
+    }
+
+    async fn ask_on_new_connection(&self, wait: Duration, words: &[String]) -> Result<String, String> {
+        let there = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port).await;
+        self.said(there.map_err(|error| error.to_string())?.ask_within(wait, words).await)
     }
 
     /// Waits until the other node has connected as a replica.
@@ -186,7 +197,8 @@ impl<'m> ToNode<'m> {
     async fn lacks_little(&mut self) -> Result<(), String> {
         let (mut went_on, mut hindrance) = (Instant::now(), None);
         let cores = self.moves.cores.clone();
-        let logs = self.shards().into_iter().map(|shard| (shard, &cores.node.logs[usize::from(shard.0)]));
+        let shards = cores.shards_of(&self.slots);
+        let logs = shards.into_iter().map(|shard| (shard, &cores.node.logs[usize::from(shard.0)]));
         let mut all_behind = MoveLag::new(self.named.clone(), logs);
         loop {
             if self.moves.progress.is_cancelled() {
@@ -226,14 +238,9 @@ impl<'m> ToNode<'m> {
         }
     }
 
-    fn shards(&self) -> BTreeSet<ShardId> {
-        let map = self.moves.cores.node.map();
-        self.slots.iter().map(|slot| map.shard_of(*slot)).collect()
-    }
-
     /// The last records of the slots' shards.
     async fn ends(&self) -> Vec<(ShardId, Lsn)> {
-        let shards = self.shards();
+        let shards = self.moves.cores.shards_of(&self.slots);
         let states = self.moves.cores.states(&shards).await;
         shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect()
     }
@@ -279,24 +286,21 @@ impl<'m> ToNode<'m> {
     /// Makes the other node the primary. The command is repeated until it is answered, since repeating it
     /// changes nothing.
     async fn promote(&mut self) -> Result<(), String> {
+        invariant!(
+            self.moves.changes.own_on_disk().is_none_or(|own| !set::meet(&own, &self.named)),
+            "a crash during a hand-over leaves no slot with two primaries"
+        );
+        sometimes!(SlotsGivenUp);
         let words = take_over(self.table, &self.slots);
-        let mut why = match self.ask(limits::SLOT_HAND_OVER_WAIT, &words).await {
-            Ok(_) => return Ok(()),
-            Err(why) => why,
-        };
+        let mut said = self.ask(limits::SLOT_HAND_OVER_WAIT, &words).await;
         for _ in 0..limits::SLOT_HOLD_TRIES {
-            tokio::time::sleep(limits::SLOT_HOLD_PAUSE).await;
-            let again = PeerNode::connect(&self.moves.cores.config(), &self.peer.host, self.peer.port).await;
-            let said = match again {
-                Ok(mut again) => self.said(again.ask_within(limits::SLOT_HAND_OVER_WAIT, &words).await),
-                Err(error) => Err(error.to_string()),
-            };
-            match said {
-                Ok(_) => return Ok(()),
-                Err(again) => why = again,
+            if said.is_ok() {
+                break;
             }
+            tokio::time::sleep(limits::SLOT_HOLD_PAUSE).await;
+            said = self.ask_on_new_connection(limits::SLOT_HAND_OVER_WAIT, &words).await;
         }
-        Err(why)
+        said.map(drop)
     }
 
     /// A PKCLUSTER command on these slots. `between`: arguments between the slots and the table.
@@ -336,6 +340,10 @@ impl<'m> ToNode<'m> {
     fn said(&self, line: std::io::Result<Line>) -> Result<String, String> {
         let line = line.map_err(|error| format!("{}: {error}", self.peer))?;
         line.map_err(|why| format!("{} answers: {why}", self.peer))
+    }
+
+    fn is_primary(&self) -> bool {
+        set::without(&self.named, &self.roles.assigned().own()).is_empty()
     }
 
     /// The roles of this node, with this one for the slots.
@@ -384,9 +392,15 @@ impl Move for ToNode<'_> {
     async fn pause(&mut self) -> Result<bool, String> {
         let has_all = self.change.pause(Pause::ToNode(self.named.clone())).await
             && timeout(limits::SLOT_HOLD_WAIT, self.has_everything()).await.is_ok();
+        if !has_all || self.stage == Stage::Copying {
+            return Ok(has_all);
+        }
         // Make it sync once more: after the hand-over, it could not recover from a power failure what it has
         // not synced.
-        Ok(has_all && (!self.is_compared || self.is_awaited(2 * limits::SLOT_HAND_OVER_WAIT).await?))
+        if self.is_awaited(2 * limits::SLOT_HAND_OVER_WAIT).await? {
+            self.stage = Stage::Complete;
+        }
+        Ok(self.stage == Stage::Complete)
     }
 
     async fn resume(&mut self) {
@@ -394,6 +408,7 @@ impl Move for ToNode<'_> {
     }
 
     async fn take_snapshots(&mut self) -> Option<Self::Snapshots> {
+        invariant!(self.moves.changes.are_paused(&self.named), "both snapshots are of one moment");
         let here =
             timeout(limits::SLOT_HOLD_WAIT, self.moves.digests.begin(self.named.clone())).await.ok()?;
         let words = self.words("snapshot", &[]);
@@ -401,6 +416,7 @@ impl Move for ToNode<'_> {
     }
 
     async fn compare(&mut self, (here, number): Self::Snapshots) -> Result<(), String> {
+        invariant!(!self.moves.changes.are_paused(&self.named), "no client waits for a comparison");
         // Ask at once, because the other node keeps computing only while a client waits for the result.
         let sent = self.there.send(&["PKCLUSTER", "DIGESTOF", &number?]).await;
         sent.map_err(|error| format!("{}: {error}", self.peer))?;
@@ -408,13 +424,16 @@ impl Move for ToNode<'_> {
         let theirs = timeout(limits::SLOT_DIGEST_WAIT, self.there.answer()).await;
         let theirs = self.said(theirs.map_err(std::io::Error::from).flatten())?;
         if here == theirs {
-            self.is_compared = true;
+            self.stage = Stage::Compared;
             return Ok(());
         }
         Err(format!("the two nodes hold different data: {here} here, {theirs} there"))
     }
 
     async fn hand_over(&mut self) -> Result<(), MoveFailure> {
+        invariant!(self.is_primary(), "the roles do not change during a move");
+        invariant!(self.moves.changes.are_paused(&self.named), "slots change hands during a pause");
+        invariant!(self.stage == Stage::Complete, "the next primary has all records: {:?}", self.stage);
         if let Some(cluster) = self.moves.cluster.get() {
             let moved = cluster.clone().hand_over((self.table, &self.slots), &self.node).await;
             let assigned = match moved {

@@ -14,11 +14,13 @@ use super::roles::Roles;
 use super::steps::{self, Move, MoveFailure, cancelled};
 use crate::common::cores::{Answer, Cores, ShardState};
 use crate::common::log_reader::{LogCursor, ReadEnd};
+use crate::common::split_records::Indexes;
 use crate::full_sync::reader::{self, Chunk};
 use crate::full_sync::shared_copy::SharedCopy;
+use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
-use haypile_base::slot::set::{SlotSet, TableSlots};
+use haypile_base::slot::set::{self, SlotSet};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::Pause;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
@@ -50,6 +52,7 @@ pub async fn run(
         by_shard.entry(map.shard_of(*slot)).or_default().insert(*slot);
     }
     moves.begin(None, slots, format!("shard {}", to.0));
+    invariant!(!moves.between_shards.get(), "one move between shards at a time retains a log");
     moves.between_shards.set(true);
     let mut moved = Ok(());
     for (from, slots) in by_shard {
@@ -94,6 +97,10 @@ pub async fn tidy(cores: &Cores) {
         if hidden.is_empty() {
             continue;
         }
+        invariant!(
+            hidden.iter().all(|at| cores.node.map().shard_of(at.slot) != shard),
+            "{shard:?} erases only slots that lie elsewhere"
+        );
         hidden.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
         cores.ask_these(&BTreeSet::from([shard]), |_| Replicate::Adopt(hidden.clone())).await;
     }
@@ -150,6 +157,8 @@ struct ToShard<'m> {
     has: Lsn,
     /// Where the slots stood when they were paused.
     positions: Vec<SlotPosition>,
+    /// The last record of each slot that was passed on without the rest of its command.
+    split: Indexes,
 }
 
 impl<'m> ToShard<'m> {
@@ -178,16 +187,21 @@ impl<'m> ToShard<'m> {
             given: Lsn::ZERO,
             has: Lsn::ZERO,
             positions: Vec::new(),
+            split: Indexes::new(),
         }
+    }
+
+    /// Runs after each read of the old shard's log, and each answer of the new shard.
+    fn check(&self) {
+        let ToShard { has, given, next, .. } = self;
+        invariant!(has <= given, "the new shard has applied only what it was sent: {has:?}, {given:?}");
+        invariant!(given < next, "no record is read twice: {given:?}, {next:?}");
     }
 
     /// Copies the slots from a snapshot to the new shard, where they are hidden.
     async fn copy_snapshot(&mut self) -> Result<(), String> {
-        let of = BTreeSet::from([self.from]);
-        let snapshot = self.cores.ask_these(&of, |_| Replicate::Lend { hidden: false }).await.pop();
-        let Some(Replicated::Lent(snapshot)) = snapshot else {
-            unreachable!("the shard was asked for a way to read it")
-        };
+        let snapshot =
+            self.cores.snapshots(&[self.from].into(), false).await.pop().expect("one shard was asked");
         let upto = Lsn(snapshot.upto);
         let positions = self.of_these(snapshot.positions.clone());
         self.next = upto.next();
@@ -196,7 +210,7 @@ impl<'m> ToShard<'m> {
         let log = self.cores.node.logs[usize::from(self.from.0)].path();
         let shared = SharedCopy::new(Chunk::Failed("it was too slow".into()));
         let (mut chunks, _) = shared.join(positions.clone()).expect("a new copy accepts members");
-        let begun = reader::begin(shared, *snapshot, Vec::new(), log, false);
+        let begun = reader::begin(shared, snapshot, Vec::new(), log, false);
         begun.map_err(|error| format!("starting a thread for the copy: {error}"))?;
         let mut under_way = 0;
         while let Some(chunk) = chunks.next().await {
@@ -271,19 +285,24 @@ impl<'m> ToShard<'m> {
                 SplitError::Copy(_) => "the slots were replaced meanwhile".into(),
             })?;
             batches.extend(split.portions.into_iter().map(|(_, batch)| batch));
+            invariant!(lsn > self.given, "records are passed on in order: {lsn:?}, {:?}", self.given);
             self.given = lsn;
         }
         if !batches.is_empty() {
             self.cores.ask(self.ticket, self.to, Replicate::Append(batches.into()));
         }
+        self.check();
         Ok(bytes)
     }
 
     /// Restricts a record to the slots that are moved. None if it does not touch them.
-    fn restrict(&self, record: LogRecord) -> Option<Record> {
+    fn restrict(&mut self, record: LogRecord) -> Option<Record> {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
         let all = touches.len();
         touches.retain(|touch| self.slots.contains(&touch.slot));
+        if txn.is_some() || touches.len() < all {
+            self.split.extend(touches.iter().map(|touch| ((touch.table, touch.slot), touch.index)));
+        }
         let exact = touches.len() == all && !matches!(txn, Some(Txn::Whole { .. }));
         let (stream, parts) = (self.from, SmallVec::new());
         (!touches.is_empty()).then_some(Record { stream, lsn, parts, time_ms, touches, exact, body })
@@ -298,6 +317,7 @@ impl<'m> ToShard<'m> {
             Replicated::Refused(why) => return Err(format!("shard {} refuses the data: {why}", self.to.0)),
             _ => unreachable!("the new shard is asked for nothing else by this route"),
         }
+        self.check();
         Ok(())
     }
 
@@ -378,10 +398,8 @@ impl Move for ToShard<'_> {
     }
 
     async fn take_snapshots(&mut self) -> Option<Self::Snapshots> {
-        let mut slots = TableSlots::new();
-        for SlotPosition { table, slot, .. } in &self.positions {
-            slots.entry(*table).or_default().insert(*slot);
-        }
+        invariant!(self.has == self.given, "both snapshots have the same records");
+        let slots = set::of(self.positions.iter().map(|at| (at.table, at.slot)));
         let digests = &self.moves.digests;
         let (from, to) = (BTreeSet::from([self.from]), BTreeSet::from([self.to]));
         let both = async {
@@ -405,6 +423,16 @@ impl Move for ToShard<'_> {
         if self.cores.published.disks.failed_count() > 0 {
             return Err(MoveFailure::Before("a disk has failed".into()));
         }
+        invariant!(self.has == self.given, "the new shard has all records before it gets the slots");
+        invariant!(
+            self.after == self.cores.node.map().placement().moved(&self.slots, self.to),
+            "no other slots have changed shards during the move"
+        );
+        invariant!(
+            self.roles.is_none_or(|roles| roles.linked().values().all(|of| of.is_disjoint(&self.slots))),
+            "no link goes on writing to the old shard"
+        );
+        self.cores.split_records.add(&self.split).await.map_err(MoveFailure::Before)?;
         self.change.place(self.after.clone()).await.map_err(MoveFailure::Before)?;
         self.roles.into_iter().for_each(Roles::resume_links);
         Ok(())

@@ -136,6 +136,7 @@ pub fn judge(
             Role::Primary if access.lapsed => return Verdict::Refuse(AWAITS_FENCE),
             Role::Primary if map.is_paused(table, slot) => (verdict, is_here) = (Verdict::Wait, true),
             Role::Primary => is_here = true,
+            Role::Leaving(_) if map.is_restoring(table) => return Verdict::Refuse(RESTORING),
             Role::Leaving(_) if map.is_damaged(table, slot) => {
                 return Verdict::Refuse(ClientError::reading_failed(&StoreError::Lost));
             }
@@ -164,6 +165,8 @@ pub fn judge(
         Some(peer) => Verdict::Forward(peer.clone()),
     }
 }
+
+const RESTORING: ClientError = ClientError::fixed("CLUSTERDOWN this table is being restored");
 
 /// In a cluster: the tables in which a command may use any key. `None`: one of them has several primaries.
 fn whole_tables(map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> Option<BTreeSet<TableId>> {

@@ -9,6 +9,7 @@ use haypile_base::error::Fault;
 use haypile_base::slot::assignment::Assignment;
 use haypile_base::util::atomic_file;
 use haypile_base::util::exit;
+use haypile_base::util::files::if_there;
 use std::borrow::Cow;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -104,10 +105,7 @@ fn list(file: &Path) {
 
 /// The lines of `files`.
 fn listed(file: &Path) -> io::Result<String> {
-    match fs::read_to_string(file.with_file_name(LIST)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        read => read,
-    }
+    if_there(fs::read_to_string(file.with_file_name(LIST))).map(Option::unwrap_or_default)
 }
 
 fn is_among(names: &str, file: &Path) -> bool {

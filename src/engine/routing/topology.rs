@@ -37,6 +37,8 @@ pub struct SlotMap {
     any_shard: ShardId,
     /// Slots that this node cannot begin to serve, and for which clients should not wait.
     damaged: Option<Arc<TableSlots>>,
+    /// The tables that no node serves until their restore has ended.
+    restoring: Arc<[TableId]>,
 }
 
 impl SlotMap {
@@ -51,6 +53,7 @@ impl SlotMap {
             own: None,
             any_shard: ShardId(0),
             damaged: None,
+            restoring: Arc::default(),
         }
     }
 
@@ -61,6 +64,14 @@ impl SlotMap {
 
     pub fn with_damaged(&self, slots: TableSlots) -> SlotMap {
         SlotMap { damaged: Some(Arc::new(slots)), ..self.clone() }
+    }
+
+    pub fn with_restoring(self, tables: impl IntoIterator<Item = TableId>) -> SlotMap {
+        SlotMap { restoring: tables.into_iter().collect(), ..self }
+    }
+
+    pub fn is_restoring(&self, table: TableId) -> bool {
+        self.restoring.contains(&table)
     }
 
     pub(crate) fn is_damaged(&self, table: TableId, slot: Slot) -> bool {

@@ -4,9 +4,11 @@
 //! A commit record must stay in the log until every participant has flushed its participant record. The records for one
 //! participant have consecutive numbers, so a single number tells which of them it has.
 
+use super::messages::ParticipantWork;
 use super::messages::replication::Share;
 use crate::shard::call::MultiShardId;
 use crate::shard::encoded::{Encoded, ShardWork};
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{Lsn, Participant};
 use std::collections::VecDeque;
@@ -32,7 +34,7 @@ pub struct CommitRecords {
     to_send: VecDeque<(Lsn, CommitRecord)>,
     /// By participant: the number of the last record made for it.
     sent: Vec<(ShardId, u64)>,
-    /// The same, only of records that were made since the start.
+    /// Like `sent`, but without the numbers that recovery has found: only records made since the server started.
     made: Vec<(ShardId, u64)>,
     /// By participant: the number up to which its records are flushed.
     persisted: Vec<(ShardId, u64)>,
@@ -49,6 +51,15 @@ impl CommitRecords {
         *last
     }
 
+    /// Numbers the participant records of a transaction.
+    pub(super) fn participants<W>(&mut self, parts: &[ParticipantWork<W>]) -> Vec<Participant> {
+        Vec::from_iter(parts.iter().map(|of| Participant {
+            shard: of.shard,
+            number: self.number(of.shard),
+            after: of.after,
+        }))
+    }
+
     pub(super) fn made(&self) -> &[(ShardId, u64)] {
         &self.made
     }
@@ -61,6 +72,10 @@ impl CommitRecords {
 
     /// Notes a commit record in the log's buffer. Its participant records are sent once it is written.
     pub fn send_later(&mut self, lsn: Lsn, record: CommitRecord) {
+        invariant!(
+            self.to_send.back().is_none_or(|(last, _)| *last < lsn),
+            "participant records are sent in the order of their commit records"
+        );
         self.to_send.push_back((lsn, record));
     }
 
@@ -71,11 +86,20 @@ impl CommitRecords {
 
     /// Notes that a commit record has been logged.
     pub fn open(&mut self, lsn: Lsn, participants: &[Participant]) {
+        invariant!(
+            self.open.back().is_none_or(|(last, _)| *last < lsn),
+            "the first open commit record is the oldest"
+        );
         self.open.push_back((lsn, participants.to_vec()));
     }
 
     /// Notes that this shard has flushed its participant records up to `number`.
     pub fn persisted(&mut self, shard: ShardId, number: u64) {
+        // The highest number stands for a shard whose disk has failed.
+        invariant!(
+            number == u64::MAX || self.sent.iter().any(|(of, last)| *of == shard && *last >= number),
+            "no new participant record gets the number {number}, which {shard:?} has flushed"
+        );
         let last = entry(&mut self.persisted, shard);
         *last = (*last).max(number);
         while let Some((_, participants)) = self.open.front() {

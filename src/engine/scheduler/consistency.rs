@@ -77,7 +77,7 @@ impl LogWait {
     }
 }
 
-/// The LSN that the event of a key waits for, which has expired and was deleted at `lsn`.
+/// The LSN that the keyspace event of an expired or evicted key waits for. The key was deleted at `lsn`.
 pub(super) fn of_expired(table: TableId, lsn: Lsn, shard: &Shard, context: &Context) -> Lsn {
     if are_async([table], shard, context) { LogWait::Replicable(lsn).of_events(shard, context) } else { lsn }
 }
@@ -86,7 +86,8 @@ fn are_async(tables: impl IntoIterator<Item = TableId>, shard: &Shard, context: 
     shard.acknowledged().is_some() && tables.into_iter().all(|table| context.is_async(table))
 }
 
-/// Whether a command on one shard uses only async tables. In a cluster it cannot reach a table in which it names no key.
+/// Whether a command on one shard uses only async tables. In a cluster it cannot reach a table in which it names no
+/// key.
 pub(super) fn is_async_call(call: &Call<'_>, shard: &Shard, context: &Context) -> bool {
     let keys = &call.command.spec.keys;
     let are_others_async = || match keys {

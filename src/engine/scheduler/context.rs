@@ -10,6 +10,7 @@ use super::jobs::{Background, CorePools, JobResult, Jobs};
 use super::keyspace_events::{self, Notice};
 use super::messages::{CoreResponse, Message, Requester};
 use super::published::Published;
+use super::recorders::Recorders;
 use crate::routing::topology::SlotMap;
 use crate::shard::call::Call;
 use crate::shard::snapshot::Readers;
@@ -97,11 +98,11 @@ pub struct Context {
     pub keeps_expired: bool,
     /// Clients that are reading long replies hold much of `maxmemory-clients`: further long replies wait.
     pub clients_lack_memory: bool,
-    /// How long those wait at most. 0 once there is room again.
+    /// The longest that a long reply waits while `clients_lack_memory`. 0 once there is room again.
     pub memory_wait_ms: u64,
     pub expire_limit: ExpireLimit,
     pub disk: DiskBound,
-    /// Only the first core keeps this file.
+    /// The marker file that carries an import tool's `expire_limit` over a restart. Only the first core has it.
     expiry_held: Option<Arc<ExpiryHeld>>,
     /// Readers of this core's shards on other threads. No generation is erased while one is left that may read it.
     pub readers: Readers,
@@ -114,6 +115,7 @@ pub struct Context {
     pub stats: CoreStats,
     pub times: CoreTimes,
     pub events: Events,
+    pub recorders: Recorders,
     /// Seed for the random choices of the next command.
     seed: Cell<u64>,
 }
@@ -149,6 +151,7 @@ impl Context {
             stats: CoreStats::default(),
             times: CoreTimes::default(),
             events: Events::default(),
+            recorders: Recorders::default(),
             seed: Cell::new(fastrand::u64(..)),
         }
     }
@@ -316,7 +319,7 @@ impl Context {
         }
     }
 
-    /// The reply to `DROP_EXPIRED`.
+    /// Adds the reply of `DROP_EXPIRED`, the number of hash fields that it has deleted, to the statistics.
     pub fn count_expired_fields(&mut self, reply: &Reply) {
         if let Reply::Int(fields) = reply {
             self.stats.expired_fields += fields.unsigned_abs();

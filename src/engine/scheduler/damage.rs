@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct DamageReport {
     /// The slots that have lost ranges.
     pub slots: TableSlots,
-    /// Why they are not healed yet. Empty until that has been tried.
+    /// Why the lost ranges have not been fetched from another copy. Empty until that has been tried.
     pub why_unhealed: String,
     /// The damaged files that could not be replaced yet, and why not. Which slots they concern is unknown.
     pub unreplaced_files: u64,
@@ -51,9 +51,9 @@ pub struct ScrubReport {
     pub ended_ms: u64,
     /// A scrub is to begin, at the first file.
     pub is_wanted: bool,
-    /// While one runs: the bytes that it has verified, and about how many there are.
+    /// While a scrub runs: the bytes that it has verified, and an estimate of the total.
     pub progress: Option<(u64, u64)>,
-    /// Why it does not get on. Empty if it does.
+    /// Why the scrub makes no progress. Empty if nothing stops it.
     pub error: String,
 }
 
@@ -66,7 +66,7 @@ pub struct CopiesReport {
     /// In the current or last scrub: the slots that were compared with all replicas, and those that were not.
     pub compared: u64,
     pub uncompared: u64,
-    /// Why the last of them was not.
+    /// Why the last of the `uncompared` slots could not be compared.
     pub error: String,
     /// The size of these slots in the files.
     pub bytes: u64,

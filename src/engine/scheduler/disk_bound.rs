@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 
 /// Writes that have waited so long for room are refused: as on a full disk, or for a table as at its bound.
 const ROOM_WAIT_MS: u64 = 30_000;
-/// A node that finds itself above the bound may grow by one part in so many while it shrinks.
+/// A node that is already above a new bound may grow by 1/N of its size, so that it can take writes while it shrinks.
 const OVER_SLACK_PARTS: u64 = 16;
-/// Data that is above its limit by one part in so many is far above it: see `FullTables::far_over`.
+/// Data that exceeds its limit by more than 1/N is far above it: see `FullTables::far_over`.
 const FAR_OVER_PARTS: u64 = 20;
-/// Writes are slowed while less than one part in so many of the bound is left.
+/// Writes are slowed while less than 1/N of the bound is left.
 const SLOW_PARTS: f64 = 25.0;
 /// With smaller flushes, the compactions that writes wait for are so short that writes need not be slowed before.
 const SLOW_FLUSH_MIN_BYTES: u64 = 16 << 20;
@@ -66,7 +66,7 @@ pub struct DiskBound {
     tables: u32,
     /// Allocated when it is first needed.
     flags: Option<&'static FullTables>,
-    /// What is refused now. None while that is nothing.
+    /// The tables to which commands may not add data now. None while nothing is refused.
     pub full: Option<&'static FullTables>,
     refused: Vec<Bounded>,
 }
@@ -128,8 +128,8 @@ impl DiskBound {
             || !bounds.is_empty() && tables.any(|table| bounds.get(&table).is_some_and(|most| bytes > *most))
     }
 
-    /// Whether the data fits a new bound, but the directory does not yet. No write has to wait for that, so nothing else
-    /// would free what eviction has left in the files.
+    /// Whether the data fits a new bound, but the directory does not yet. No write has to wait for that, so nothing
+    /// else would free what eviction has left in the files.
     pub(crate) fn has_yet_to_shrink(&self) -> bool {
         let (Some(budget), Some(usage)) = (self.settings.budget, &self.node.usage) else { return false };
         self.ceiling_bytes > Some(budget.max_bytes)
@@ -166,12 +166,18 @@ impl DiskBound {
         self.table_ceilings.get(&table).and_then(|of| of.reached_for_ms(monotonic_ms)) >= Some(ROOM_WAIT_MS)
     }
 
-    /// For `Throttle`: a half where writes begin to be slowed, and 1 where they wait.
+    /// How close the node is to its ceiling, from 0 to 1. Writes may be slowed from 0.5 on, and wait at 1.
     pub(crate) fn backlog(&self) -> f64 {
         let (Some(ceiling_bytes), Some(usage)) = (self.ceiling_bytes, &self.node.usage) else { return 0.0 };
         let left = 1.0 - usage.peak_bytes as f64 / ceiling_bytes as f64;
-        let slows = self.settings.budget.is_some_and(|budget| budget.flush_bytes >= SLOW_FLUSH_MIN_BYTES);
-        (1.0 - left * SLOW_PARTS / 2.0).clamp(0.0, if slows { 1.0 } else { 0.4 })
+        (1.0 - left * SLOW_PARTS / 2.0).clamp(0.0, 1.0)
+    }
+
+    /// Each shard's part of the room that is left, if writes are to be slowed for it.
+    pub(crate) fn scarce_bytes(&self) -> Option<u64> {
+        let left_bytes = self.ceiling_bytes?.saturating_sub(self.node.usage.as_ref()?.peak_bytes);
+        let slows = self.settings.budget?.flush_bytes >= SLOW_FLUSH_MIN_BYTES && self.backlog() >= 0.5;
+        slows.then(|| left_bytes / u64::from(self.settings.shards))
     }
 
     /// Takes the latest reports of all shards. A replica refuses nothing: its primary decides.

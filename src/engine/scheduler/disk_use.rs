@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A node's share of a table's bound falls only this long after it has handed slots over. By then its shards have measured
-/// the table without them.
+/// A node's share of a table's bound falls only this long after it has handed slots over. By then its shards have
+/// measured the table without them.
 const LOWER_AFTER: Duration = Duration::from_secs(3);
 
 /// What a bound applies to: a table, or with None the whole node.
@@ -25,7 +25,7 @@ pub struct Usage {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DataUse {
     pub file_bytes: u64,
-    /// Without what is deleted.
+    /// `file_bytes` less the deleted data that compaction has not removed yet. An estimate.
     pub bytes: u64,
     /// The part of `bytes` on shards that can evict some of it.
     pub evictable_bytes: u64,
@@ -74,8 +74,8 @@ impl DiskUse {
         }
     }
 
-    /// Names the shard to which slots are copied from another one, or none. Until the next call its data does not count as
-    /// growing, since the copies would make the node evict or refuse writes. They do count against the bound itself.
+    /// Names the shard to which slots are copied from another one, or none. Until the next call its data does not count
+    /// as growing, since the copies would make the node evict or refuse writes. They do count against the bound itself.
     pub fn set_receiving(&self, shard: Option<ShardId>) {
         let mut reports = self.lock();
         let at = shard.map(|shard| usize::from(shard.0));
@@ -86,7 +86,8 @@ impl DiskUse {
         self.lock().sum()
     }
 
-    /// Replaces the reports of some shards. None if another thread is at it.
+    /// Replaces the reports of some shards, and returns the node's sum. Does nothing and returns None if another thread
+    /// holds the lock, since a core must not wait for it.
     pub(crate) fn report(&self, shards: impl Iterator<Item = (ShardId, Option<Usage>)>) -> Option<NodeUsage> {
         let mut reports = self.0.try_lock().ok()?;
         shards.for_each(|(shard, usage)| reports.shards[usize::from(shard.0)] = usage);

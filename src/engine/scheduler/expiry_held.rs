@@ -3,12 +3,11 @@
 //! Without it, a node that restarts during an import would delete keys for which writes are still to come, before the
 //! tool has reconnected.
 
-use haypile_base::util::atomic_file;
-use std::fs;
-use std::io::ErrorKind;
+use haypile_base::util::files::remove_if_there;
+use haypile_base::util::{atomic_file, locked};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 pub struct ExpiryHeld {
     path: PathBuf,
@@ -36,13 +35,12 @@ impl ExpiryHeld {
     /// Creates or removes the file. May block. A failure does not stop the import, because the tool repeats its
     /// request.
     pub fn settle(&self) {
-        let mut is_there = self.is_there.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_there = locked(&self.is_there);
         let wanted = self.is_wanted();
         let done = match wanted {
             _ if wanted == *is_there => return,
             true => atomic_file::replace(&self.path, b""),
-            false => fs::remove_file(&self.path)
-                .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }),
+            false => remove_if_there(&self.path),
         };
         match done {
             Ok(()) => *is_there = wanted,

@@ -76,8 +76,8 @@ fn failed(txn_id: MultiShardId, shard: ShardId) -> StepDone {
     StepDone::Failed { gather: txn_id, shard, reply: ClientError::DISK_FAILED.into() }
 }
 
-/// Answers the transactions and the messages that wait for the shard's log. Returns the tasks whose large commits it has
-/// dropped.
+/// Answers the transactions and the messages that wait for the shard's log. Returns the tasks whose large commits it
+/// has dropped.
 pub(super) fn answer_waiting(local: &mut LocalShard, context: &mut Context) -> Vec<usize> {
     let shard = local.shard.id;
     let (mut ended, mut tasks) = (Vec::new(), Vec::new());
@@ -124,7 +124,8 @@ pub(super) fn answer_waiting(local: &mut LocalShard, context: &mut Context) -> V
     local.async_commits.clear();
     local.send_held(context);
     context.outgoing.extend(local.held.take_all().map(|(to, message)| (to, as_error(message))));
-    // A participant answers in the turn in which it logs its record.
+    // A participant sends `Committed` in the turn in which it logs its record, without waiting for the log. This turn's
+    // records may not have been written, so its confirmations are taken back.
     for (_, message) in &mut context.outgoing {
         if let Message::StepDone(StepDone::Committed { gather, shard: of }) = *message
             && of == shard

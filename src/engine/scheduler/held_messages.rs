@@ -3,6 +3,7 @@
 
 use super::context::Context;
 use super::messages::Message;
+use crate::shard::invariants::is_sampled;
 use crate::shard::state::Shard;
 use haypile_base::slot::CoreId;
 use haypile_storage::binlog::Lsn;
@@ -13,22 +14,31 @@ type Queue = VecDeque<(Lsn, CoreId, Message)>;
 /// The messages that wait for one shard's log, each queue in the order of LSNs.
 #[derive(Default)]
 pub struct HeldMessages {
-    /// These wait until the log satisfies the `appendfsync` policy.
+    /// Messages that wait until the log satisfies the `appendfsync` policy.
     replicable: Queue,
-    /// These wait until the write may be acknowledged to the client: with `consensus-level`, also for replicas.
+    /// Messages that wait until a write may be acknowledged to its client: with `consensus-level`, also for replicas.
     acknowledgeable: Queue,
-    /// These wait until the log is stable, and a majority of each replica group has it.
+    /// Messages that wait until the log is stable, and a majority of each replica group has it.
     copied: Queue,
 }
 
 impl HeldMessages {
-    /// Those that wait for copies do not count: the replicas may be gone for good.
+    /// Ignores the messages in `copied`: their replicas may be gone for good, and the core could then never stop.
     pub fn is_empty(&self) -> bool {
         self.replicable.is_empty() && self.acknowledgeable.is_empty()
     }
-}
 
-impl HeldMessages {
+    /// `end` is the last LSN of the log.
+    pub(super) fn check(&self, end: Lsn) {
+        for queue in [&self.replicable, &self.acknowledgeable, &self.copied] {
+            let lsns = queue.iter().map(|(lsn, ..)| *lsn).chain([end]);
+            assert!(
+                !is_sampled(queue.len()) || lsns.is_sorted(),
+                "messages wait in order, for records that exist"
+            );
+        }
+    }
+
     /// Sends a message once the shard's log is replicable up to `lsn`.
     pub fn send_when_replicable(
         &mut self,

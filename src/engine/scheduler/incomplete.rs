@@ -1,6 +1,8 @@
-//! What a full sync concerns that has begun and not ended. There the node may have only a part of a transaction.
+//! Which data is incomplete because a full sync has begun and not ended: the whole node, or some slots. Such data may
+//! hold only a part of a transaction.
 //!
-//! The replication thread writes it. A core asks before every command, so it keeps a copy of the slots until they change.
+//! The replication thread writes it. A core asks before every command, so it keeps a copy of the slots until they
+//! change.
 
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::latest::{Latest, LatestCopy};

@@ -87,14 +87,14 @@ pub enum MaintenanceEvent {
     },
     Surveyed(Result<Surveyed, StoreError>),
     PartCompacted,
-    /// For the numbers of keys.
+    /// Corrections to the estimated numbers of keys: see `maintenance/recount.rs`.
     Corrected(Result<Corrected, StoreError>),
 }
 
 /// The garbage in a shard's files.
 pub struct Surveyed {
     pub(super) families: Vec<Survey>,
-    /// Those of `Garbage::take_unmeasured` that are worth a compaction of their own.
+    /// The deleted values from `Garbage::take_unmeasured` that are large enough for a compaction of their own.
     pub(super) large: Vec<DeadElements>,
 }
 
@@ -163,7 +163,8 @@ impl Jobs {
         reads.push_back(Box::new(job));
     }
 
-    /// Called for a shard whose disk has failed. If that hangs, the shard's jobs keep their threads for ever.
+    /// Adds a thread to each pool when a shard's disk has failed. If the disk hangs, the shard's jobs never give their
+    /// threads back.
     pub(super) fn replace_threads(&self) {
         let mut pools = self.pools.background.iter().chain([&self.pools.pool]);
         if let Err(error) = pools.try_for_each(PoolHandle::add_thread) {

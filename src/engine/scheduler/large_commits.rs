@@ -11,13 +11,15 @@ use super::messages::replication::{ReplicatedCommit, Share};
 use super::messages::{ClientId, LinkId, MultiShardId, ParticipantWork, ShardBatch};
 use crate::shard::data::Data;
 use crate::shard::encoded::{Encoded, size_bytes};
-use crate::shard::state::Shard;
+use crate::shard::state::{Shard, WriteKind};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_CAPACITY_BYTES, COMMIT_PIECE_BYTES, COMMIT_PIECE_OPS};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::ShardId;
+use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{FrameMeta, Group, Lsn, Participant, Touch, Txn};
 use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
@@ -25,8 +27,8 @@ use haypile_storage::store::tx::{Change, Effect};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// A logged commit waits at most so long for room within `max_disk_bytes`. Until it is applied and flushed, its pin keeps
-/// compaction from freeing what was evicted meanwhile.
+/// A logged commit waits at most so long for room within `max_disk_bytes`. Until it is applied and flushed, its pin
+/// keeps compaction from freeing what was evicted meanwhile.
 const APPLY_ROOM_WAIT_MS: u64 = 500;
 
 /// What a large commit belongs to, which decides where its completion is reported.
@@ -59,7 +61,8 @@ enum Stage {
         touches: Vec<Touch>,
         left: usize,
         operations: BodyReader,
-        /// More than elements is visible. These are found only through their row, which comes after them.
+        /// Readers can see a part of the commit. Elements alone do not count, because they are found only through their
+        /// row, which is applied after them.
         shows_keys: bool,
     },
 }
@@ -114,9 +117,22 @@ impl LargeCommits {
         self.0.front().is_some_and(|large| matches!(large.stage, Stage::Applying { shows_keys: true, .. }))
     }
 
+    pub(super) fn check(&self, shard: &Shard) {
+        let applied = match self.0.front() {
+            Some(LargeCommit { stage: Stage::Applying { lsn, .. }, .. }) => Some(lsn.0),
+            _ => None,
+        };
+        assert_eq!(shard.data.applied_before, applied, "flushes know of a record that is applied in part");
+        assert!(
+            self.0.get(1).is_none_or(|next| matches!(next.stage, Stage::Waiting)),
+            "only the first large commit is under way"
+        );
+    }
+
     /// The pool has decoded the record that is under way.
     pub fn was_read(&mut self) {
         let large = self.0.front_mut().expect("it stays here until it was read");
+        invariant!(matches!(large.stage, Stage::Unread), "no commit overtakes a primary's record");
         large.stage = Stage::Waiting;
     }
 
@@ -125,6 +141,11 @@ impl LargeCommits {
         for large in &mut self.0 {
             large.is_late = matches!(large.of, CommitOf::Task { .. } | CommitOf::Home { .. });
         }
+    }
+
+    pub(super) fn has_unlogged_of_client(&self) -> bool {
+        let mut unlogged = self.0.iter().filter(|large| !matches!(large.stage, Stage::Applying { .. }));
+        unlogged.any(|large| matches!(large.of, CommitOf::Task { .. } | CommitOf::Home { .. }))
     }
 
     /// Whether a large participant record is not logged yet. Later ones must not overtake it.
@@ -140,11 +161,11 @@ pub enum Progress {
     Waits,
     /// A piece was logged or applied, and more are to follow.
     Piece,
-    /// The last piece was logged: it is committed.
+    /// The last piece was logged, which is the commit point.
     Logged,
     /// The last piece of the record with this LSN was applied. `LargeCommits::end` follows.
     Applied(Lsn),
-    /// It has had no effect. `LargeCommits::end` follows.
+    /// The commit has had no effect. `LargeCommits::end` follows.
     Refused(ClientError),
 }
 
@@ -192,21 +213,23 @@ impl LargeCommit {
         };
         let now_ms = context.clock.now_ms();
         let is_stuck = context.disk.short_for_ms(context.clock.monotonic_ms()) >= Some(APPLY_ROOM_WAIT_MS);
-        // It does not wait for space for RocksDB's files: the rest of the record is in memory anyway.
-        if !shard.accepts(self.work.deletes || is_stuck) && !shard.lacks_flush_space() {
+        if !shard.may_write(WriteKind::CommittedPiece { deletes: self.work.deletes || is_stuck }) {
             return Progress::Waits;
         }
         *left -= show_piece(&mut shard.data, operations, *left, |data, operation| {
             *shows_keys |=
                 !matches!(operation, Operation::Effect(Effect { change: Change::Element { .. }, .. }));
-            match operation {
-                Operation::Effect(effect) => data.show(effect, lsn.0, now_ms),
-                wide => data.show_operation(wide, touches, lsn.0, now_ms),
-            }
+            data.show_operation(operation, touches, lsn.0, now_ms);
         });
         if *left > 0 {
+            sometimes!(LargeCommitPartlyApplied);
             return Progress::Piece;
         }
+        invariant!(
+            matches!(self.of, CommitOf::Home { .. } | CommitOf::Replicated { .. })
+                || operations.next().is_none(),
+            "all operations of the record at {lsn:?} are applied"
+        );
         shard.data.applied_before = None;
         Progress::Applied(*lsn)
     }
@@ -250,24 +273,21 @@ impl LargeCommit {
         {
             return Progress::Refused(ClientError::OOM);
         }
-        if matches!(self.of, CommitOf::Primary { is_committed: true, .. }) {
-            return if shard.takes_committed() {
-                self.append_piece(shard, maintenance, context)
-            } else {
-                Progress::Waits
-            };
-        }
-        let is_participant = matches!(self.of, CommitOf::Part { .. });
-        let accepts = shard.accepts(self.work.deletes && !self.work.adds)
-            || is_participant && shard.lacks_flush_space();
-        if !accepts || self.is_held_back(shard) {
+        let deletes = self.work.deletes && !self.work.adds;
+        let kind = match self.of {
+            CommitOf::Primary { is_committed: true, .. } => WriteKind::Share,
+            CommitOf::Part { .. } => WriteKind::CommittedPiece { deletes },
+            _ => WriteKind::Piece { deletes },
+        };
+        if !shard.may_write(kind) || self.is_held_back(shard) {
             return Progress::Waits;
         }
         // A participant record holds up later ones, including those that free space. So on a full disk it may use the
         // remaining space, if that is enough for all of it.
         let has_capacity = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
-            || is_participant && shard.has_space_beside_deletions(self.left_bytes());
-        if !has_capacity {
+            || matches!(self.of, CommitOf::Part { .. })
+                && shard.has_space_beside_deletions(self.left_bytes());
+        if !has_capacity && !matches!(kind, WriteKind::Share) {
             shard.log.request_capacity_beside_turn(COMMIT_CAPACITY_BYTES);
             return match shard.log_full() && refusable {
                 true => Progress::Refused(ClientError::DISK_FULL),
@@ -277,11 +297,11 @@ impl LargeCommit {
         self.append_piece(shard, maintenance, context)
     }
 
-    /// Whether it must not begin yet, because it adds to a table that is at its ceiling.
+    /// Whether the commit must not begin yet, because it adds to a table that is at its ceiling.
     fn is_held_back(&self, shard: &Shard) -> bool {
         let adds = match &self.of {
             CommitOf::Task { .. } => self.work.adds,
-            // A prepare record does not say whether it adds.
+            // The prepare record of a distributed transaction does not say whether it adds data, so assume it does.
             CommitOf::Home { gather: txn_id, .. } => self.work.adds || ClientId::is_distributed(txn_id.conn),
             CommitOf::Part { .. } | CommitOf::Primary { .. } | CommitOf::Replicated { .. } => false,
         };
@@ -305,14 +325,12 @@ impl LargeCommit {
                 Stage::Logging { group: shard.log.begin_group(now_ms, &piece), logged: end }
             }
             Stage::Logging { group, .. } if end < body.len() => {
+                sometimes!(LargeCommitPartlyLogged);
                 shard.log.continue_group(&group, now_ms, &piece);
                 Stage::Logging { group, logged: end }
             }
             last => {
-                let group = match last {
-                    Stage::Logging { group, .. } => Some(group),
-                    _ => None,
-                };
+                let group = if let Stage::Logging { group, .. } = last { Some(group) } else { None };
                 self.end_log(shard, maintenance, group, logged, context);
                 return Progress::Logged;
             }
@@ -366,11 +384,7 @@ impl LargeCommit {
             CommitOf::Task { .. } | CommitOf::Primary { .. } => None,
             CommitOf::Home { parts, .. } if parts.is_empty() => None,
             CommitOf::Home { parts, .. } => {
-                let number = |part: &ParticipantWork<Encoded>| {
-                    let ParticipantWork { shard, after, .. } = *part;
-                    Participant { shard, number: commit_records.number(shard), after }
-                };
-                Some(Txn::Whole { participants: parts.iter().map(number).collect() })
+                Some(Txn::Whole { participants: commit_records.participants(parts) })
             }
             CommitOf::Replicated { shares, .. } => {
                 let number = |&Share { shard, after, .. }: &Share| {

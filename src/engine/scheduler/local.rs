@@ -9,11 +9,13 @@ use super::held_messages::HeldMessages;
 use super::large_commits::LargeCommits;
 use super::maintenance::Maintenance;
 use super::maintenance::ingest::Ingest;
+use super::maintenance::pacer::Sizes;
 use super::messages::replication::Share;
 use super::messages::{ClientId, Message, MultiShardId, Step, StepDone};
 use crate::shard::state::Shard;
 use crate::shard::watermarks::Watermarks;
-use haypile_base::slot::{CoreId, ShardId};
+use bytes::Bytes;
+use haypile_base::slot::{CoreId, ShardId, TableId};
 use haypile_storage::binlog::Lsn;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
@@ -28,9 +30,9 @@ pub(super) struct OpenShare {
     pub share: Box<Share>,
     pub coordinator: ShardId,
     pub commit_lsn: Lsn,
-    /// Of the last participant record.
+    /// The number of the participant record that will end the share.
     pub number: u64,
-    /// Why the rest of it was not applied.
+    /// Why the remaining records of the share were not applied.
     pub refused: Option<String>,
 }
 
@@ -44,13 +46,18 @@ pub struct LocalShard {
     pub large_commits: LargeCommits,
     /// Tasks whose writes the shard does not take at the moment, in the order they came.
     pub stalled_writes: VecDeque<usize>,
-    /// The same for the commits and participant records of multi-shard transactions.
+    /// The keys of the stalled writes that had waited for `OVERDUE_MS` at their last retry. Other writes must not
+    /// overtake on these keys: the client may have given up, and gone on with a new connection.
+    pub(super) overdue_keys: FxHashSet<(TableId, Bytes)>,
+    /// Like `stalled_writes`, for the commits and participant records of multi-shard transactions.
     pub stalled_steps: VecDeque<Step>,
-    /// Later participant records wait for it, because they must be logged in the order of their numbers.
+    /// While a share is open, later participant records wait, because all are logged in the order of their numbers.
     pub(super) open_share: Option<OpenShare>,
     pub(super) held: HeldMessages,
     /// The transactions that commit on this shard and write only async tables, until they are answered.
     pub(super) async_commits: FxHashSet<MultiShardId>,
+    /// While `knobs::are_on`: `Data::reads_wait` at the end of the last turn.
+    pub(super) have_reads_waited: bool,
 }
 
 impl LocalShard {
@@ -62,10 +69,12 @@ impl LocalShard {
             intake: Ingest::default(),
             large_commits: LargeCommits::default(),
             stalled_writes: VecDeque::new(),
+            overdue_keys: FxHashSet::default(),
             stalled_steps: VecDeque::new(),
             open_share: None,
             held: HeldMessages::default(),
             async_commits: FxHashSet::default(),
+            have_reads_waited: false,
         }
     }
 
@@ -90,7 +99,8 @@ impl LocalShard {
     pub(super) fn send_committed(&mut self, txn_id: MultiShardId, lsn: Lsn, context: &mut Context) {
         let is_async = !self.async_commits.is_empty() && self.async_commits.remove(&txn_id);
         let wait = match LogWait::new(is_async, lsn, &mut self.shard) {
-            // It waits for copies by itself, and stops when slots are lost: their new roles wait for it.
+            // A distributed transaction waits for replicas in a step of its own, which it can give up when this node
+            // loses the slots. It must be able to, because the change of their roles waits for the transaction.
             _ if ClientId::is_distributed(txn_id.conn) => LogWait::Replicable(lsn),
             wait => wait,
         };
@@ -112,6 +122,17 @@ impl LocalShard {
     /// Sends the messages that have waited for the log and may leave now.
     pub fn send_held(&mut self, context: &mut Context) {
         self.held.send_ready(&self.shard, context);
+    }
+
+    /// Charges a client for what `write` adds to the shard, while writes are paced.
+    #[inline(always)]
+    pub(super) fn charging<T>(&mut self, client: ClientId, write: impl FnOnce(&mut LocalShard) -> T) -> T {
+        let before = self.upkeep.pacer.is_on().then(|| Sizes::of(&mut self.shard));
+        let written = write(self);
+        if let Some(before) = before {
+            self.upkeep.pacer.charge(client, before.growth(&mut self.shard));
+        }
+        written
     }
 
     pub fn has_stalled(&self) -> bool {

@@ -10,31 +10,35 @@ pub mod expiry;
 pub mod flush;
 pub mod ingest;
 pub mod log_jobs;
+pub(crate) mod pacer;
 pub mod reclaim;
 mod recount;
 pub mod space;
 pub mod throttle;
+mod write_rate;
 
 use super::commit_records::CommitRecords;
 use super::context::Context;
-use crate::shard::state::Shard;
+use crate::shard::state::{Shard, WriteKind};
 use disk::DiskSpace;
 use expiry::Expiry;
 use flush::Flusher;
 use haypile_base::buggify;
 use haypile_base::error::Fault;
 use haypile_base::invariant;
+use haypile_base::limits::pacing::RESERVE_LASTS_MS;
 use haypile_base::util::yielding;
 use haypile_storage::binlog::Lsn;
 use ingest::Ingest;
 use log_jobs::LogJobs;
+use pacer::Pacer;
 use reclaim::Reclaim;
 use recount::Recount;
 use space::Space;
-use throttle::Throttle;
+use write_rate::{Backlog, WriteRate};
 
 const PRESSURE_EVERY_MS: u64 = 100;
-/// The backlog from which flushes and compactions no longer yield their CPU: well before writes are throttled.
+/// The backlog from which flushes and compactions no longer yield their CPU. For RocksDB's it is half of this.
 const HURRY_FROM: f64 = 0.3;
 
 /// The maintenance state of one shard. All its times are from the monotonic clock.
@@ -47,8 +51,11 @@ pub struct Maintenance {
     pub(crate) recount: Recount,
     pub expiry: Expiry,
     pub disk: DiskSpace,
-    throttle: Throttle,
-    last_tick_ms: u64,
+    pub(crate) pacer: Pacer,
+    write_rate: WriteRate,
+    /// RocksDB's backlog, as last measured.
+    level: f64,
+    paced_ms: u64,
     next_pressure_ms: u64,
 }
 
@@ -71,20 +78,22 @@ impl Maintenance {
             recount: Recount::default(),
             expiry: Expiry::new(monotonic_ms),
             disk: DiskSpace::default(),
-            throttle: Throttle::new(monotonic_ms),
-            last_tick_ms: monotonic_ms,
+            pacer: Pacer::default(),
+            write_rate: WriteRate::default(),
+            level: 0.0,
+            paced_ms: monotonic_ms,
             next_pressure_ms: monotonic_ms,
         }
     }
 
     /// The rate at which writes are admitted, per second; None: they are not slowed.
     pub fn paced_at(&self) -> Option<f64> {
-        self.throttle.rate()
+        self.pacer.writes_per_second()
     }
 
-    /// Whether one more write may run now, as far as RocksDB's backlog is concerned.
+    /// Whether every client may write now, as far as RocksDB's backlog is concerned.
     pub fn admits(&mut self) -> bool {
-        self.throttle.admits()
+        !self.pacer.is_on()
     }
 
     pub fn is_idle(&self) -> bool {
@@ -100,8 +109,6 @@ impl Maintenance {
     /// whatever the number of shards, because it takes a thread of the pool for as long as RocksDB needs.
     pub fn tick(&mut self, shard: &mut Shard, compacts: bool, context: &mut Context) -> Result<(), Fault> {
         let monotonic_ms = context.clock.monotonic_ms();
-        self.throttle.refill(monotonic_ms.saturating_sub(self.last_tick_ms));
-        self.last_tick_ms = monotonic_ms;
         if monotonic_ms >= self.next_pressure_ms {
             self.next_pressure_ms = monotonic_ms + PRESSURE_EVERY_MS;
             self.disk.adapt(shard, &mut self.sealing, context)?;
@@ -116,6 +123,7 @@ impl Maintenance {
             }
         }
         self.disk.advance(shard, &self.sealing, context);
+        self.pace(shard, context);
         self.expiry.tick(shard, context);
         self.recount.advance(shard, context);
         invariant!(
@@ -125,6 +133,32 @@ impl Maintenance {
         self.log.note_held_up(shard);
         self.log.reserve(shard, context);
         Ok(())
+    }
+
+    /// Sets the rate of writes. Called at every tick, and when a flush has ended.
+    pub(super) fn pace(&mut self, shard: &Shard, context: &Context) {
+        let now_ms = context.clock.monotonic_ms();
+        let backlog = Backlog {
+            memtable_bytes: shard.data.memtable_bytes() as u64,
+            flush_bytes: shard.data.flush_bytes() as u64,
+            flush: shard.data.hot.is_frozen().then(|| self.sealing.ended()),
+            level: self.level,
+            disk_bytes: context.disk.scarce_bytes(),
+        };
+        let grown_bytes = self.write_rate.grown_bytes(&backlog);
+        let mut limit = self.write_rate.update(backlog, now_ms);
+        match shard.may_write(WriteKind::Piece { deletes: false }) {
+            true => self.pacer.refill_reserve(),
+            false => limit = Some(0),
+        }
+        // What a full disk still accepts frees space.
+        let limit = limit.filter(|_| !shard.is_full());
+        let limit = limit.map(|rate| rate.max(pacer::reserve_bytes(shard) / RESERVE_LASTS_MS));
+        self.pacer.pay(
+            limit,
+            grown_bytes,
+            now_ms.saturating_sub(std::mem::replace(&mut self.paced_ms, now_ms)),
+        );
     }
 
     /// Asks RocksDB for its backlog and its memtables, and acts on that. `disk_backlog` is from `DiskBound::backlog`.
@@ -137,9 +171,8 @@ impl Maintenance {
             shard.data.hot.forget_name_tables();
         }
         let fill = ((shard.data.fill() - 0.4) / 0.6).max(0.0);
-        let backlog = level.max(fill).max(disk_backlog);
-        self.throttle.measure(backlog, monotonic_ms);
-        if backlog >= HURRY_FROM {
+        self.level = level;
+        if (2.0 * level).max(fill).max(disk_backlog) >= HURRY_FROM {
             yielding::hurry();
         }
         self.sealing.check_triggers(shard, &self.wholes, level, monotonic_ms);

@@ -40,7 +40,18 @@ pub use tracking::{Tracker, Tracking};
 pub enum Message {
     Calls(Calls),
     Answers(Vec<Answer>),
-    /// From a client's core to every core: it has disconnected before all its commands were answered.
+    /// A client has written too fast on several shards. Its next commands are to wait until this monotonic time.
+    Paced {
+        conn: u64,
+        until_ms: u64,
+    },
+    /// Sent ahead of a reply, for the slow log: what the command has mainly waited for.
+    Waited {
+        conn: u64,
+        seq: u64,
+        cause: haypile_base::metrics::slow::Cause,
+    },
+    /// From a client's core to every core: the client has disconnected before all its commands were answered.
     Disconnected(ClientId),
     Step(Step),
     StepDone(StepDone),
@@ -94,7 +105,7 @@ pub enum Message {
         link: u64,
         peer: Arc<Peer>,
     },
-    /// From there: it cannot be reached.
+    /// The replication thread's answer to `Connect` if the other node cannot be reached.
     Unreachable {
         link: u64,
         why: String,
@@ -116,8 +127,9 @@ pub enum Message {
 
 /// About MONITOR.
 pub enum Monitoring {
-    /// From any core to the core of a watching connection: a line for it.
+    /// From any core to the core of a connection in MONITOR mode: one line of its output.
     Line { conn: u64, line: Bytes },
-    /// From the core of a watching connection to every core: send it no more lines.
+    /// From the core of a connection that has left MONITOR mode to every core: send no more lines. Unrelated to
+    /// UNWATCH.
     Unwatch(ClientId),
 }

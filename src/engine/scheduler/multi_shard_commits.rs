@@ -10,17 +10,22 @@ use super::consistency::{is_async_encoded, is_async_work};
 use super::context::Context;
 use super::large_commits::{CommitOf, LargeCommit};
 use super::local::{LocalShard, OpenShare};
-use super::messages::{Message, MultiShardId, ParticipantWork, Step, StepDone};
+use super::maintenance::pacer::Sizes;
+use super::messages::{ClientId, Message, MultiShardId, ParticipantWork, Step, StepDone};
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::encoded::ShardWork;
-use crate::shard::state::{AcceptedWrites, Room};
+use crate::shard::latch::LatchHolder;
+use crate::shard::state::{AcceptedWrites, Room, Shard, WriteKind};
 use haypile_base::config::Fsync;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::resp::reply::Reply;
 use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
-use haypile_storage::binlog::{Lsn, Participant, Txn};
+use haypile_storage::binlog::{Lsn, Txn};
 use haypile_storage::store::effects::{Operation, SlotWide};
+use haypile_storage::store::transaction_records::is_record;
 use std::collections::VecDeque;
 use std::iter::once;
 
@@ -31,7 +36,7 @@ pub fn take(step: Step, local: &mut LocalShard, context: &mut Context) {
     } else if context.published.disks.failed_count() > 0 && has_failed_participant(&step, context) {
         refuse(step, ClientError::DISK_FAILED, context);
     } else if !may_write(local, &step)
-        || !local.stalled_steps.iter().all(|stalled| awaits_room(local, stalled))
+        || !local.stalled_steps.iter().all(|stalled| awaits_room(local, stalled) || is_paused(local, stalled))
     {
         sometimes!(CommitStalled);
         local.stalled_steps.push_back(step);
@@ -48,16 +53,17 @@ pub fn resume(local: &mut LocalShard, context: &mut Context) {
         local.stalled_steps = stalled;
         VecDeque::into_iter(refused).for_each(|step| refuse(step, ClientError::DISK_FULL, context));
     }
-    while let Some(step) = local.stalled_steps.front()
-        && may_write(local, step)
+    while let Some(at) = local.stalled_steps.iter().position(|step| !is_paused(local, step))
+        && may_write(local, &local.stalled_steps[at])
     {
-        let step = local.stalled_steps.pop_front().expect("it has a front");
+        let step = local.stalled_steps.remove(at).expect("it was found");
         write(step, local, context);
     }
 }
 
-/// Reports that a participant record is logged at `lsn`. The commit record makes it durable, except with several disks: a
-/// coordinator does not keep that for a disk that has failed.
+/// Reports that a participant record is logged at `lsn`. Usually no sync is needed, since recovery can rebuild the
+/// record from the commit record. With several disks, `appendfsync always` does wait for one: the coordinator shard
+/// keeps no commit records for a participant whose disk has failed.
 pub fn participant_done(txn_id: MultiShardId, lsn: Lsn, local: &mut LocalShard, context: &mut Context) {
     let committed = StepDone::Committed { gather: txn_id, shard: local.shard.id };
     if local.shard.fsync() == Fsync::Always && context.published.disks.are_listed() {
@@ -120,8 +126,7 @@ fn refuse(step: Step, why: ClientError, context: &mut Context) {
 }
 
 /// Whether a shard accepts this step now. The participant records of one coordinator shard are logged in the order of
-/// their numbers. A commit waits for capacity in the log. A participant record belongs to a committed transaction, so
-/// it waits as long as it takes; but if the log has capacity, it does not wait for space for RocksDB's files.
+/// their numbers.
 fn may_write(local: &LocalShard, step: &Step) -> bool {
     let shard = &local.shard;
     if let Step::Commit { work, .. } | Step::Part { work, .. } = step
@@ -133,30 +138,35 @@ fn may_write(local: &LocalShard, step: &Step) -> bool {
         return false;
     }
     match step {
-        // It is answered at the end of the turn.
+        // The step stalls, and `failure::answer_waiting` answers it at the end of the turn.
         _ if shard.has_failed() => false,
         Step::Part { .. } | Step::PartLarge { .. } | Step::PartReplicated { .. }
             if local.open_share.is_some() =>
         {
             false
         }
-        Step::PartReplicated { .. } => {
-            shard.takes_committed() && !local.large_commits.holds_back_participant_records()
+        Step::Part { .. } | Step::PartReplicated { .. }
+            if local.large_commits.holds_back_participant_records() =>
+        {
+            false
         }
+        Step::Part { .. } => shard.may_write(WriteKind::Participant),
+        Step::PartReplicated { .. } => shard.may_write(WriteKind::Share),
         Step::Commit { work, parts, .. } => {
-            shard.admits(work.deletes() && parts.iter().all(|part| part.work.deletes()))
-                && !is_held_back(local, step)
-        }
-        // Its coordinator has waited for room within `max_disk_bytes`.
-        Step::Part { .. } => {
-            (shard.accepts(true) || shard.lacks_flush_space())
-                && shard.log_admits()
-                && !local.large_commits.holds_back_participant_records()
+            let deletes_here = work.deletes();
+            let deletes = deletes_here && parts.iter().all(|part| part.work.deletes());
+            shard.may_write(WriteKind::Commit { deletes_here, deletes }) && !is_held_back(local, step)
         }
         // A large commit waits for room while it is logged.
-        Step::PartLarge { .. } => shard.accepts(true) || shard.lacks_flush_space(),
-        _ => shard.accepts(true),
+        Step::PartLarge { .. } => shard.may_write(WriteKind::CommittedPiece { deletes: true }),
+        _ => shard.may_write(WriteKind::Piece { deletes: true }) && !shard.is_paused,
     }
+}
+
+/// Whether this is a commit that waits while writes are paused for a cluster's backup (`Replicate::Pause`). Participant
+/// records overtake it, because the backup waits for them.
+fn is_paused(local: &LocalShard, step: &Step) -> bool {
+    local.shard.is_paused && matches!(step, Step::Commit { .. } | Step::CommitLarge { .. })
 }
 
 /// Whether a commit waits for room within a bound on the disk. Other steps may pass it, since it has latched its keys.
@@ -195,7 +205,66 @@ fn note_if_async(step: &Step, local: &mut LocalShard, context: &Context) {
     }
 }
 
+/// Logs a step, and charges its bytes to the client in the pacer. The step itself is never delayed for that, because it
+/// holds latches; the client's next commands are.
 fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
+    let client = match &step {
+        Step::Commit { gather: txn_id, .. } | Step::Part { gather: txn_id, .. } => txn_id.client(),
+        Step::CommitLarge { gather: txn_id, work, .. } | Step::PartLarge { gather: txn_id, work, .. } => {
+            local.upkeep.pacer.charge(txn_id.client(), Sizes::of_record(work.body.len()));
+            txn_id.client()
+        }
+        _ => return log(step, local, context),
+    };
+    local.charging(client, |local| log(step, local, context));
+    // What commits while room is awaited makes room.
+    if let Some(ms) = local.upkeep.pacer.wait_ms(client).filter(|_| local.shard.room != Room::Awaited) {
+        context.send(
+            client.core,
+            Message::Paced { conn: client.conn, until_ms: context.clock.monotonic_ms() + ms },
+        );
+    }
+}
+
+/// Asserts what must hold when a step is logged.
+#[cold]
+fn check_step(step: &Step, shard: &Shard) {
+    if let Step::Commit { parts, .. } = step {
+        let shards = once(shard.id).chain(parts.iter().map(|part| part.shard));
+        assert!(
+            shards.is_sorted_by(|one, next| one < next),
+            "the lowest shard coordinates, and each logs once"
+        );
+    }
+    let (txn_id, operations) = match step {
+        Step::Commit { gather, work, .. } | Step::Part { gather, work, .. } => {
+            (*gather, &work.operations[..])
+        }
+        Step::CommitLarge { gather, .. } | Step::PartLarge { gather, .. } => (*gather, &[][..]),
+        _ => return,
+    };
+    // A distributed transaction has another id for each step.
+    if ClientId::is_distributed(txn_id.conn) {
+        return;
+    }
+    assert!(shard.latches.are_held_by(&LatchHolder::Gather(txn_id), true), "{txn_id:?} writes under latches");
+    for operation in operations {
+        if let Operation::Effect(effect) = operation
+            && !is_record(&effect.name)
+        {
+            let name = effect.name.to_bytes();
+            assert!(
+                shard.latches.blocks(effect.table, &name, false),
+                "{name:?} is latched while it is written"
+            );
+        }
+    }
+}
+
+fn log(step: Step, local: &mut LocalShard, context: &mut Context) {
+    if knobs::are_on() {
+        check_step(&step, &local.shard);
+    }
     note_if_async(&step, local, context);
     let (now_ms, monotonic_ms) = (context.clock.now_ms(), context.clock.monotonic_ms());
     let LocalShard { shard: written, upkeep: maintenance, large_commits, .. } = local;
@@ -233,6 +302,7 @@ fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
         Step::PartReplicated { home: coordinator, home_lsn: commit_lsn, number, share } => {
             let lsn = written.log_bound_of_share((coordinator, commit_lsn), number - 1, now_ms);
             written.stable.depends(lsn, coordinator, commit_lsn, monotonic_ms);
+            sometimes!(ShareOpen);
             local.open_share = Some(OpenShare { share, coordinator, commit_lsn, number, refused: None });
         }
         _ => unreachable!("only commits and parts write"),
@@ -248,11 +318,7 @@ fn log_commit_record(
     context: &Context,
 ) {
     let LocalShard { shard, upkeep: maintenance, .. } = local;
-    let number = |part: &ParticipantWork<ShardWork>| {
-        let ParticipantWork { shard, after, .. } = *part;
-        Participant { shard, number: maintenance.wholes.number(shard), after }
-    };
-    let participants: Vec<_> = parts.iter().map(number).collect();
+    let participants = maintenance.wholes.participants(&parts);
     let works: Vec<&ShardWork> = parts.iter().map(|part| &part.work).collect();
     let txn = Txn::Whole { participants: participants.clone() };
     let lsn = shard.join_work(own, &works, Some(txn), context.clock.now_ms());
@@ -290,6 +356,8 @@ fn send_participant_records(
     context: &mut Context,
 ) {
     let (coordinator, txn_id) = (local.shard.id, record.gather);
+    sometimes!(CommitRecordAlone);
+    invariant!(commit_lsn <= local.shard.log.written(), "no participant record precedes its commit record");
     for (shard, number, work) in record.parts {
         let step = match work {
             ParticipantRecordWork::Small(work) => {

@@ -10,12 +10,15 @@ use super::local::{LocalShard, LocalShards};
 use super::messages::{ClientId, Fetch, Fetched, Message, MultiShardId, Step, StepDone};
 use super::multi_shard_commits;
 use super::tasks::pending_reads::Brought;
+use crate::shard::hot::RowNameRef;
+use crate::shard::invariants::Uncached;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
 use crate::shard::ready_keys::Obstacle;
 use crate::shard::slot_table::NONE;
 use crate::shard::snapshot::{FEW_KEYS_MAX, ShardSnapshot, SlotSnapshot, reader_of};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
+use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot, TableId};
@@ -37,7 +40,7 @@ struct Acquiring {
     exclusive: bool,
     fetch: Fetch,
     wait: bool,
-    /// How often it will still wait for a ready key.
+    /// How many more times the transaction lets clients that are blocked on its keys be served first.
     yields: u8,
 }
 
@@ -47,6 +50,9 @@ impl MultiShardSteps {
         match step {
             Step::Acquire { gather: txn_id, shard, names, exclusive, fetch, wait, yields } => {
                 let yields = if yields { limits::READY_KEY_WAITS_MAX } else { 0 };
+                if knobs::are_on() {
+                    self.check_order(txn_id, shard, wait, local);
+                }
                 self.acquiring.insert((txn_id, shard), Acquiring { names, exclusive, fetch, wait, yields });
                 return self.acquire(txn_id, local.of_mut(shard), context);
             }
@@ -87,6 +93,14 @@ impl MultiShardSteps {
         Vec::new()
     }
 
+    /// Asserts the order that keeps transactions from deadlock, whoever drives them, as far as this core can see it.
+    #[cold]
+    fn check_order(&self, txn_id: MultiShardId, shard: ShardId, wait: bool, local: &LocalShards) {
+        assert!(!self.acquiring.contains_key(&(txn_id, shard)), "{txn_id:?} has one request at a shard");
+        let mut latched = local.shards().filter(|of| of.latches.knows(&LatchHolder::Gather(txn_id)));
+        assert!(!wait || latched.all(|of| of.id < shard), "{txn_id:?} waits for shards in ascending order");
+    }
+
     /// Handles a transaction whose latch request was dropped. A client's transaction fails; one of the node itself
     /// requests the latches again.
     pub fn turn_away(
@@ -103,7 +117,7 @@ impl MultiShardSteps {
             let failed = StepDone::Failed { gather: txn_id, shard, reply: error.clone().into() };
             context.send(txn_id.core, Message::StepDone(failed));
         } else if latch(txn_id, request, true, local, context) {
-            self.fetch(txn_id, local, context);
+            self.fetch(txn_id, None, local, context);
         }
     }
 
@@ -143,7 +157,7 @@ impl MultiShardSteps {
         let waiters = &mut local.shard.data.waiters;
         let obstacle = waiters.obstacle(&acquiring.names, Some(txn_id.client()));
         let Some(obstacle) = obstacle.filter(|_| acquiring.yields > 0) else {
-            self.fetch(txn_id, local, context);
+            self.fetch(txn_id, None, local, context);
             return Vec::new();
         };
         if acquiring.wait {
@@ -155,11 +169,6 @@ impl MultiShardSteps {
         local.shard.latches.release(&LatchHolder::Gather(txn_id))
     }
 
-    /// Reads what a transaction wants of its keys: on the core if that is only a few rows, otherwise on the pool.
-    fn fetch(&mut self, txn_id: MultiShardId, local: &mut LocalShard, context: &mut Context) {
-        self.fetch_with(txn_id, None, local, context);
-    }
-
     /// Goes on with a transaction whose missed rows were read.
     pub(super) fn have_read(
         &mut self,
@@ -169,12 +178,13 @@ impl MultiShardSteps {
         context: &mut Context,
     ) {
         match result {
-            Ok(brought) => self.fetch_with(txn_id, Some(&brought), local, context),
+            Ok(brought) => self.fetch(txn_id, Some(&brought), local, context),
             Err(error) => self.fetched(txn_id, Err(error), local, context),
         }
     }
 
-    fn fetch_with(
+    /// Reads what a transaction wants of its keys: on the core if that is only a few rows, otherwise on the pool.
+    fn fetch(
         &mut self,
         txn_id: MultiShardId,
         brought: Option<&Brought>,
@@ -272,7 +282,7 @@ impl MultiShardSteps {
         let wait = match txn_id.conn {
             // The node's own latches show no client anything, and a failover needs them while its replicas are gone.
             0 => LogWait::Replicable(lsn),
-            // The same holds for those of a prepared transaction that a new primary takes over.
+            // Nor do the latches of a prepared transaction that a new primary takes over wait for replicas.
             conn if ClientId::is_distributed(conn)
                 && fetch == Fetch::Nothing
                 && matches!(names, LatchTarget::Keys(_)) =>
@@ -287,9 +297,10 @@ impl MultiShardSteps {
 
 /// Requests latches, and returns whether they are granted at once.
 ///
-/// The replication thread latches for the slots of which this node is a replica. In a cluster it must not wait for
-/// commands on the other slots: these may wait for a distributed transaction, and that for this node to apply records.
-/// Its shared latches are for backups and exports, which only wait for what this node commits by itself.
+/// The replication thread takes exclusive latches for the slots of which this node is a replica. In a cluster it must
+/// not wait for commands on the other slots, or there could be a deadlock: such a command may wait for a distributed
+/// transaction, which in turn waits for this node to apply records. The thread's shared latches are for backups and
+/// exports, and do not wait for distributed transactions.
 fn latch(
     txn_id: MultiShardId,
     request: LatchRequest<LatchHolder>,
@@ -403,6 +414,13 @@ fn fetch_cached(
             }
             Cached::Miss => Wanted::row(state.incarnation, name).add_to(&mut missed),
             row => fetched.rows.push((*table, name.clone(), found(row))),
+        }
+    }
+    if knobs::are_on() {
+        for (table, name, row) in &fetched.rows {
+            let incarnation = data.slots.get(*table, context.hash_of(*table).slot_of(name)).incarnation;
+            let uncached = Uncached { hot: &data.hot, store: &data.store };
+            row.iter().for_each(|row| uncached.check_row(RowNameRef { incarnation, name }, row));
         }
     }
     Ok(missed.map_or(InMemory::All(fetched), InMemory::Without))

@@ -28,6 +28,7 @@ use crate::shard::latch::{LatchHolder, LatchTarget};
 use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::clock::Clock;
+use haypile_base::config::Config;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::CoreTimes;
 use haypile_base::resp::reply::Reply;
@@ -60,7 +61,7 @@ pub struct Owner {
     pub log_grown: bool,
     /// Whether the node was a replica in the last turn.
     pub(super) was_replica: bool,
-    /// When it became one.
+    /// When the node last became a replica, by the monotonic clock.
     pub(super) replica_since_ms: u64,
     /// How many shards of the node had failed when this core last looked.
     pub(super) failed_count: usize,
@@ -92,6 +93,15 @@ impl Owner {
             was_replica: false,
             replica_since_ms: 0,
             failed_count: 0,
+        }
+    }
+
+    /// Takes the parameters that must hold from the next command on.
+    pub fn configure(&mut self, config: &Config) {
+        self.context.disk.configure(config);
+        self.tasks.long_waits.min_us = u64::try_from(config.slowlog_log_slower_than_us).ok().map(|us| us / 2);
+        for local in self.local.iter_mut() {
+            local.upkeep.disk.count_uses(&mut local.shard, &self.context.disk);
         }
     }
 
@@ -222,8 +232,11 @@ impl Owner {
 
     /// Takes a request of the replication thread.
     pub fn replicate(&mut self, from: LinkId, shard: ShardId, what: Replicate) {
-        let at = self.local.at(shard);
+        let (at, resumes) = (self.local.at(shard), matches!(what, Replicate::Pause(false)));
         self.replication[at.0].take(from, what, &mut self.local[at], &mut self.context);
+        if resumes {
+            self.resume_writes_if_possible(at);
+        }
     }
 
     /// Applies an update about a blocked command.
@@ -309,7 +322,7 @@ impl Owner {
             && !self.context.jobs.has_waiting()
             && self.pattern_deletes.is_empty()
             && self.after_waiters.is_empty()
-            && self.local.iter().all(|local| local.is_quiet() && !local.upkeep.sealing.is_in_repair)
+            && self.local.iter().all(|local| local.is_quiet() && !local.upkeep.sealing.is_in_repair())
             && self.replication.iter().all(ShardReplication::is_quiet)
     }
 

@@ -91,7 +91,7 @@ impl PatternDeletes {
         self.get_mut(number).found(result, local);
     }
 
-    /// Fails those that wait for the log of a failed shard, which is acknowledgeable only up to `upto`.
+    /// Fails the pattern deletes that wait for the log of a failed shard, which is acknowledgeable only up to `upto`.
     pub fn lose(&mut self, at: LocalIndex, upto: Lsn, why: &str) {
         for delete in self.running.values_mut().filter(|delete| delete.lsns[at.0] > upto) {
             (delete.lsns[at.0], delete.failed) = (Lsn::ZERO, Some(why.into()));

@@ -85,9 +85,9 @@ struct Named<'m, 'n> {
     /// The new score of a sorted set member, if the command may set one.
     score: Option<&'n [u8]>,
     sub: Sub,
-    /// Of its collection.
+    /// Where memory has elements of the same collection.
     elements: NamedElements<'m>,
-    /// In a memtable.
+    /// The element, once it is found in a memtable.
     found: Option<&'m Element>,
 }
 
@@ -159,7 +159,7 @@ impl<'n> Prefetch<'n> {
     }
 
     fn touch_elements(&self, located: &[Option<(&Hot, RowNameRef<'_>)>; MOST], rows: &[Option<&Row>; MOST]) {
-        // Often all are of one collection.
+        // The commands of a pipeline often use the same collection, so the last lookup is reused.
         let mut last: Option<(usize, NamedElements<'_>)> = None;
         let elements = |words: &ElementArgs<'n>| {
             let (of, [first, second]) = *words;

@@ -34,13 +34,15 @@ pub struct Published {
     upto: Box<[AtomicU64]>,
     /// By shard: the number of its records that came from other nodes.
     received: Box<[AtomicU64]>,
-    /// The replication thread wants to be woken when a log grows and `own_records` is at least this. The maximum: never.
+    /// The replication thread wants to be woken when a log grows and `own_records` is at least this. The maximum:
+    /// never.
     awaited: AtomicU64,
     /// This node is a replica: it accepts no writes from clients, and deletes nothing by itself.
     is_replica: AtomicBool,
-    /// It was a replica and became a primary, perhaps before its start.
+    /// This node was a replica and became a primary, perhaps before its last restart.
     promoted: AtomicBool,
-    /// It has not learned yet which keys it was sending to another node before its start.
+    /// Codis migration: this node was sending keys to another node before it restarted, and has not yet read back
+    /// which. Until it has, the other node may have a copy of any key.
     recalls: AtomicBool,
     /// Replicas want the messages that clients publish.
     relays: AtomicBool,
@@ -62,6 +64,8 @@ pub struct Published {
     /// In a cluster: a bit for each added table whose writes need no replica, and whether any is set.
     async_tables: Box<[AtomicU64]>,
     has_async_tables: AtomicBool,
+    /// In a cluster: the map says that writes to the first table need replicas.
+    first_needs_replicas: AtomicBool,
     /// By shard: its last record for which clients wait until replicas have it.
     needs_replicas: Box<[AtomicU64]>,
     /// In a cluster, by shard: a majority of each replica group has its log up to here, whatever the consistency of the
@@ -75,7 +79,8 @@ pub struct Published {
     may_distribute: AtomicBool,
     /// In a cluster: until when this node may answer as a primary, by `boot_ms`. `u64::MAX`: always.
     lease_until_ms: AtomicU64,
-    /// In a cluster: the epoch of its map, and below it the newest in which slots were given to this node.
+    /// In a cluster: the high 32 bits are the epoch of the map, the low 32 bits the newest epoch in which slots were
+    /// given to this node.
     epochs: AtomicU64,
     pub disk_use: DiskUse,
     pub damage: SharedDamage,
@@ -107,6 +112,7 @@ impl Published {
             tables_level: AtomicU32::new(0),
             async_tables: zeros(TABLE_WORDS),
             has_async_tables: AtomicBool::new(false),
+            first_needs_replicas: AtomicBool::new(false),
             needs_replicas: zeros(shards),
             copied: zeros(shards),
             copies_wanted: zeros(shards),
@@ -192,7 +198,8 @@ impl Published {
         self.await_growth(IF_UNCONFIRMED);
     }
 
-    /// Must be called before `publish`, so that the replication thread does not see the record without this.
+    /// Must be called before `publish`, so that the replication thread never sees a record without knowing that a
+    /// client waits for its replication.
     pub(crate) fn set_needs_replicas(&self, shard: ShardId, upto: Lsn) {
         self.needs_replicas[usize::from(shard.0)].store(upto.0, Ordering::Release);
     }
@@ -222,7 +229,7 @@ impl Published {
         self.is_replica.store(is_replica, Ordering::Release);
     }
 
-    /// Whether this node was promoted. It then does not know what its former primary was in the middle of.
+    /// Whether this node was promoted. It then does not know which keys its former primary was migrating for Codis.
     pub fn was_promoted(&self) -> bool {
         self.promoted.load(Ordering::Acquire)
     }
@@ -235,7 +242,7 @@ impl Published {
         self.recalls.store(recalls, Ordering::Release);
     }
 
-    /// Whether this node cannot tell of which keys another node has copies.
+    /// Codis migration: whether this node cannot tell which of its keys have already been copied to the target node.
     pub fn doubts_copies(&self) -> bool {
         self.recalls.load(Ordering::Acquire) || self.was_promoted()
     }
@@ -274,7 +281,7 @@ impl Published {
         self.good_replicas.load(Ordering::Acquire)
     }
 
-    /// None: they are not counted, and are enough for any write.
+    /// None: replicas are not being counted, so no write is refused for having too few.
     pub fn set_good_replicas(&self, count: Option<u32>) {
         self.good_replicas.store(count.unwrap_or(u32::MAX), Ordering::Release);
     }
@@ -299,13 +306,22 @@ impl Published {
     pub fn is_async(&self, table: TableId, configured: u32) -> bool {
         let (word, bit) = bit_of(table);
         self.level(configured) == 0
-            || table == TableId(0) && configured == 0
+            || table == TableId(0) && self.is_first_async(configured)
             || self.async_tables.get(word).is_some_and(|word| word.load(Ordering::Acquire) & bit != 0)
+    }
+
+    pub fn set_first_needs_replicas(&self, needs: bool) {
+        self.first_needs_replicas.store(needs, Ordering::Release);
+    }
+
+    #[inline]
+    fn is_first_async(&self, configured: u32) -> bool {
+        configured == 0 && !self.first_needs_replicas.load(Ordering::Acquire)
     }
 
     /// Whether `is_async` is true for any table.
     pub fn has_async_tables(&self, configured: u32) -> bool {
-        configured == 0 || self.has_async_tables.load(Ordering::Acquire)
+        self.is_first_async(configured) || self.has_async_tables.load(Ordering::Acquire)
     }
 
     /// The level for which `acknowledged` is to be computed: the highest of any table. `configured`: `consensus-level`.

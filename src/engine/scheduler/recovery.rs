@@ -81,7 +81,7 @@ struct MissingParticipantRecord {
     commit_lsn: Lsn,
     number: u64,
     body: Bytes,
-    /// It is logged without its effects: see `Disks::voids`.
+    /// The participant record is logged without its effects: see `Disks::voids`.
     is_void: bool,
 }
 
@@ -92,7 +92,7 @@ pub struct LogTransactions {
     pub end: Lsn,
     /// Where the log must be cut because of its own torn tail.
     pub cut: Option<Cut>,
-    /// It was read behind this LSN.
+    /// The log was read from the record after this LSN.
     after: Lsn,
     participant_records: Vec<LoggedParticipantRecord>,
     commit_records: Vec<LoggedCommitRecord>,
@@ -229,6 +229,10 @@ fn resolve_transactions(plans: &mut [ShardPlan], disks: Option<&Disks>) -> Resul
             sometimes!(LogCutForOtherShard);
             invariant!(ends[at] > plan.resume.persisted, "recovery cuts no record that the files have");
             plan.cut_before = Some(ends[at]);
+            invariant!(
+                is_multi_shard_record(plan, logs[at].after, ends[at]),
+                "a log is cut only at a record that depends on another shard"
+            );
         }
     }
     let in_log = |(log, end): (&LogTransactions, &Lsn)| {
@@ -257,6 +261,17 @@ fn resolve_transactions(plans: &mut [ShardPlan], disks: Option<&Disks>) -> Resul
         }
     }
     Ok(())
+}
+
+/// Reads the log again from behind `after`. Also true if that fails: the replay reports the error.
+fn is_multi_shard_record(plan: &ShardPlan, after: Lsn, lsn: Lsn) -> bool {
+    let mut is_found = false;
+    let mut note = |record: &Record<'_>| {
+        is_found |= record.lsn == lsn && record.txn.is_some();
+        Ok(())
+    };
+    binlog::examine(&*plan.disk, &plan.log, Resume { after, ..plan.resume }, None, &mut note).is_err()
+        || is_found
 }
 
 fn transactions_of(plan: &ShardPlan) -> Result<LogTransactions, Fault> {
@@ -443,8 +458,11 @@ pub fn replay(
             .map_err(|error| fault(&error))?;
     let (mut records, mut check_at, mut pending) = (0u64, 0, PendingEffects::default());
     let commit_record_floor = plan.commit_records.floor().unwrap_or_default().0;
+    let mut last = plan.resume.after;
     let mut replay = |record: &Record<'_>| {
-        records += 1;
+        invariant!(record.lsn > last, "only records that the files lack are replayed, in order");
+        invariant!(plan.cut_before.is_none_or(|cut| record.lsn < cut), "no record is replayed and cut");
+        (records, last) = (records + 1, record.lsn);
         replay_record(&mut data, &mut pending, record)?;
         if data.fill() >= 0.5 && data.memtable_bytes() >= check_at {
             pending.show(&mut data);
@@ -461,6 +479,7 @@ pub fn replay(
     pending.show(&mut data);
     report(id, &opened, records, plan.resume.after);
     let mut writer = opened.writer;
+    invariant!(writer.durable() >= last.max(plan.resume.persisted), "no LSN of the data is used again");
     data.slots.set_term(own_term(&data.slots, opened.term, opened.term_kept, &mut writer));
     reserve_log_segments(id, &mut writer);
     find_garbage(&mut data).map_err(|error| fault(&error))?;
@@ -477,8 +496,8 @@ pub fn replay(
         data.slots.count_terms(Terms::NewOfSlot);
     }
     let mut shard = Shard::new(id, data, writer, stable, fsync, plan.flush_space);
-    // They are written in the first turn, when the logs of all shards have been replayed and cut. A log that grew
-    // earlier would seem to still hold the commit records that it has lost.
+    // Missing participant records are only buffered here, and written in the first turn, when all logs have been
+    // replayed and cut. A log that grew earlier would seem to still hold the commit records that it has lost.
     for part in plan.missing {
         add_missing_participant_record(&mut shard, part, &plan.placement, clock)
             .map_err(|error| fault(&error))?;

@@ -1,6 +1,6 @@
-//! A shard's side of its move to another disk: it holds its files still while the last of them are copied, and then goes
-//! on with the copy. Memtables, caches, latches and LSNs stay as they are, so no client, replica or other shard notices
-//! more than a pause of writes. The replication thread copies the files.
+//! A shard's side of its move to another disk: it holds its files still while the last of them are copied, and then
+//! goes on with the copy. Memtables, caches, latches and LSNs stay as they are, so no client, replica or other shard
+//! notices more than a pause of writes. The replication thread copies the files.
 
 use super::local::LocalShard;
 use super::messages::{CopiedShard, Relocate, Replicated};
@@ -54,7 +54,7 @@ fn files(shard: &Shard, log: LogFiles) -> Box<(LiveFiles, LogFiles)> {
     Box::new((LiveFiles::of(shard.data.store.reader()), log))
 }
 
-/// True if one cannot be read: its disk may have failed just now.
+/// Also true if either store cannot be read: its disk may have failed just now, which breaks no invariant.
 fn have_same_flushes(one: &Store, other: &Store) -> bool {
     let state = |store: &Store| store.complete_lsn().ok().zip(store.slot_entries().ok());
     state(one).zip(state(other)).is_none_or(|(one, other)| one == other)

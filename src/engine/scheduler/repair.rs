@@ -1,8 +1,9 @@
-//! A shard's side of the repair of its files. The replication thread does the work, and memtables, latches and LSNs stay
-//! as they are.
+//! A shard's side of the repair of its files. The replication thread does the work, and memtables, latches and LSNs
+//! stay as they are.
 
 use super::adoption::adopt;
 use super::local::LocalShard;
+use super::maintenance::flush::KeptFor;
 use super::messages::{Repair, Replicated, StoreState};
 use crate::shard::slot_table::SlotState;
 use haypile_storage::store::Repairs;
@@ -16,16 +17,15 @@ pub(super) fn take(step: Repair, local: &mut LocalShard, now_ms: u64) -> Replica
     match step {
         Repair::Look => {}
         Repair::Hold => {
-            flusher.is_in_repair = true;
-            if flusher.is_ingesting() {
+            if !flusher.keep_files_for(KeptFor::Repair, true) {
                 return NOT_YET;
             }
         }
-        Repair::Release => flusher.is_in_repair = false,
+        Repair::Release => drop(flusher.keep_files_for(KeptFor::Repair, false)),
         Repair::Switch(store) => {
-            assert!(flusher.is_in_repair && !flusher.is_ingesting(), "nothing is ingested during a repair");
+            assert!(flusher.is_in_repair() && !flusher.is_ingesting(), "nothing is ingested during a repair");
             flusher.pin_again(&store);
-            // Until then the new instance removes no garbage.
+            // The new RocksDB instance removes no garbage until its first flush.
             flusher.request();
             return Replicated::Switched(std::mem::replace(&mut shard.data.store, *store).close());
         }

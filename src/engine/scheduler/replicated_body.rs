@@ -1,7 +1,7 @@
 //! The body of the commit record that a replica logs for records of its primary: a copy of those records.
 //!
-//! Each is stored as an element in a slot that no table has, so whatever reads the log for the slots of a shard skips it,
-//! in earlier releases too. "Log body" in the store's FORMAT.md has the layout.
+//! Each is stored as an element in a slot that no table has, so whatever reads the log for the slots of a shard skips
+//! it, in earlier releases too. "Log body" in the store's FORMAT.md has the layout.
 
 use super::messages::replication::{ShardBatch, Share};
 use bytes::{Buf, BufMut, Bytes};

@@ -6,6 +6,7 @@
 
 mod damaged_log;
 pub(super) mod failed;
+mod numbers;
 mod shares;
 
 use super::adoption::adopt;
@@ -20,7 +21,7 @@ use super::{relocation, repair};
 use crate::shard::call::ClientId;
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::slot_table::{NONE, SlotState};
-use crate::shard::state::{Room, Shard};
+use crate::shard::state::{Shard, WriteKind};
 use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
@@ -169,8 +170,11 @@ impl ShardReplication {
             Replicate::Repair(step) => {
                 answer(local.shard.id, from, repair::take(step, local, context.clock.now_ms()), context)
             }
+            Replicate::Pause(pauses) => answer(local.shard.id, from, numbers::pause(local, pauses), context),
             Replicate::Commit(commit) => local.large_commits.push(LargeCommit::of_replicated(*commit)),
-            Replicate::Numbers => ShardReplication::answer_numbers(from, local, context),
+            Replicate::Numbers => {
+                answer(local.shard.id, from, Replicated::Numbers(numbers::of(local)), context)
+            }
             what => self.queue.push_back((from, what)),
         }
     }
@@ -248,7 +252,7 @@ impl ShardReplication {
                 Replicate::Adopt(_) => true,
                 Replicate::Append(_) | Replicate::Abandon => !self.adopts(from),
                 Replicate::Rewind(_) => return None,
-                // It may come from a link that replaces an abandoned one.
+                // No other request overtakes an `Abandon`: its link may be the successor of the abandoned one.
                 _ => !self.adopts(from) && !abandons,
             };
             if may_come {
@@ -267,11 +271,11 @@ impl ShardReplication {
             let may_pass = match what {
                 _ if waiting.contains(&from.ticket) => false,
                 Replicate::State | Replicate::Hidden | Replicate::BeginTerm => true,
-                // A large record of an ended link must not be logged behind any of the others.
+                // The requests below must not overtake a large record, which may be of a link that has ended.
                 _ if !local.large_commits.is_empty() => false,
-                // It frees space.
+                // Abandoning a copy frees disk space.
                 Replicate::Abandon => true,
-                // These let slots leave the node or change their roles.
+                // Slots must be able to leave the node or change their roles even on a full disk.
                 Replicate::Adopt(_) | Replicate::Lend { .. } | Replicate::TakeOffice { .. } => {
                     !self.refused.contains(&from.ticket) && !self.adopts(&from)
                 }
@@ -316,7 +320,7 @@ impl ShardReplication {
                 let of_link = |_: &(TableId, Slot), copying: &mut Copying| copying.link == from.ticket;
                 for (_, copying) in self.copying.extract_if(of_link) {
                     sometimes!(CopyAbandoned);
-                    // A full disk needs their space at once, not after the next flush.
+                    // Delete the copy's SST files now: a full disk needs the space before the next flush.
                     let unwanted = ingest.forget(copying.incarnation).into_iter();
                     unwanted.for_each(|files| reaper::free(Discarded(Some(files))));
                     shard.data.slots.add_garbage(copying.incarnation);
@@ -324,13 +328,11 @@ impl ShardReplication {
                 self.refused.retain(|link| *link != from.ticket);
                 self.snapshots_after_flush.retain(|(link, _)| link.ticket != from.ticket);
             }
-            Replicate::State => {
-                let positions = shard.data.slots.positions().map(position).collect();
-                let upto = shard.log.written_or_pending().0;
-                answer(shard.id, from, Replicated::State { positions, upto }, context);
-            }
-            Replicate::Hidden => {
-                let positions = shard.data.slots.hidden().map(position).collect();
+            Replicate::State | Replicate::Hidden => {
+                let positions = match what {
+                    Replicate::State => shard.data.slots.positions().map(position).collect(),
+                    _ => shard.data.slots.hidden().map(position).collect(),
+                };
                 let upto = shard.log.written_or_pending().0;
                 answer(shard.id, from, Replicated::State { positions, upto }, context);
             }
@@ -357,6 +359,7 @@ impl ShardReplication {
             | Replicate::KeepFiles(_)
             | Replicate::Relocate(_)
             | Replicate::Repair(_)
+            | Replicate::Pause(_)
             | Replicate::Commit(_)
             | Replicate::Numbers => unreachable!("`take` queues none of these"),
         }
@@ -372,14 +375,17 @@ impl ShardReplication {
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
+        let primary = ClientId { core: context.setting.core, conn: ClientId::PRIMARY };
         while *budget > 0
             && local.large_commits.is_empty()
             && may_append(&local.shard)
+            && local.upkeep.pacer.admits(primary)
             && let Some(batch) = batches.pop_front()
         {
             *budget = budget.saturating_sub(batch.body.len() + 1);
             let continues = continues(&local.shard, &batch);
-            if let Err(why) = continues.and_then(|()| self.log_batch(from, batch, false, local, context)) {
+            let log = |local: &mut LocalShard| self.log_batch(from, batch, false, local, context);
+            if let Err(why) = continues.and_then(|()| local.charging(primary, log)) {
                 self.answer_appended(local, context);
                 self.refuse(local.shard.id, from, why, context);
                 return None;
@@ -536,7 +542,7 @@ impl ShardReplication {
             }
         }
         for waiting in std::mem::take(&mut self.adopting) {
-            // Only on a full disk may one take so long that others have to pass it.
+            // Adoptions keep their order, except on a full disk, where one may wait so long that other links must pass.
             let is_next = self.adopting.is_empty() || local.shard.is_full() && !self.adopts(&waiting.from);
             if is_next && may_adopt(&waiting, local) {
                 self.adopt(waiting, local, context);
@@ -564,7 +570,7 @@ impl ShardReplication {
                 keys_estimate: copied.as_ref().map_or(0, |copied| copied.rows),
             };
             adopt(shard, (table, slot), adopted, context.clock.now_ms());
-            // The record lacks this number, so after a crash the slot is counted.
+            // The `Adopt` record lacks the number of keys with a TTL, so after a crash the slot is counted again.
             if let Some(Copying { expiring_rows: expires, .. }) = copied {
                 shard.data.slots.for_write(table, slot).counts = SlotCounts { expires, guesses: 0 };
             }
@@ -652,11 +658,11 @@ fn answer(shard: ShardId, to: LinkId, what: Replicated, context: &mut Context) {
 }
 
 fn may_append(shard: &Shard) -> bool {
-    shard.room == Room::Enough && has_space(shard)
+    shard.may_write(WriteKind::Replicated { deletes: false })
 }
 
 fn has_space(shard: &Shard) -> bool {
-    !shard.data.is_behind() && !shard.lacks_flush_space() && shard.log.has_capacity()
+    shard.may_write(WriteKind::Replicated { deletes: true })
 }
 
 /// Whether this many slots may be emptied. A full disk does not prevent that, since it is how space is freed.

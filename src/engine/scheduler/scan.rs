@@ -284,7 +284,7 @@ fn keyspace(from: Requester, local: &LocalShards, context: &mut Context) {
 fn table_sizes(from: Requester, local: &LocalShards, context: &mut Context) {
     let in_files = |data: &Data, table| {
         let slots = data.slots.used(table).map(|(slot, state)| (slot, state.incarnation)).collect();
-        // Writes would have to copy parts of the memtable if that were held, too.
+        // The reader gets no memtable, because writes have to copy the parts of one that a reader holds.
         ScanSource { reader: data.reader(std::iter::empty()), slots }
     };
     let of_table = |table| {
@@ -334,7 +334,7 @@ fn slot_sizes(
     if sizes.values().sum::<u64>() < limits::COUNT_KEYS_EXACTLY_BELOW {
         sizes.clear();
     }
-    // Among many keys, those slots are still counted that seem to have none.
+    // A slot whose estimate is 0 is counted even if there are many keys, since it may not really be empty.
     let is_counted = |slot: Slot| slots.contains(&slot) && !sizes.contains_key(&slot);
     let (now_ms, sources) = (context.clock.now_ms(), sources(local, table, is_counted));
     context.respond_from_pool(from, move || {

@@ -1,4 +1,5 @@
-//! Bounds how far a fast writer can take a table above its bound, before flushes have shown that or eviction has caught up.
+//! Bounds how far a fast writer can take a table above its bound, before flushes have shown that or eviction has caught
+//! up.
 //!
 //! The table's data and all that it has in memtables must fit a ceiling a little above the bound. Until they do, writes
 //! that add to the table wait.
@@ -6,7 +7,7 @@
 use super::disk_use::DataUse;
 use crate::shard::unflushed::Allowance;
 
-/// The ceiling is one part in so many above the bound. With less, a small table would make its shards flush all the time.
+/// The ceiling is 1/N above the bound. With less slack, a small table would make its shards flush all the time.
 const SLACK_PARTS: u64 = 8;
 
 pub(super) struct TableCeiling {
@@ -38,7 +39,7 @@ impl TableCeiling {
         self.reached_ms.map(|since| monotonic_ms - since)
     }
 
-    /// The part of one of so many shards.
+    /// One shard's share of the room below the ceiling.
     pub fn allowance(&self, shards: u16) -> Allowance {
         let (room_bytes, shards) = (self.room_bytes(), u64::from(shards));
         Allowance {

@@ -7,32 +7,41 @@
 mod attempt;
 pub mod cold_reads;
 pub mod command_order;
+mod invariants;
 mod lazy_expiry;
 pub(super) mod pending_reads;
 pub mod pool_run;
 pub mod postponed;
+mod task;
+mod wait_times;
 
 use super::consistency::{LogWait, is_async_call};
 use super::context::Context;
 use super::jobs::JobResult;
 use super::large_commits::{CommitOf, LargeCommit};
 use super::local::{LocalIndex, LocalShard, LocalShards};
+use super::maintenance::pacer::Sizes;
 use super::messages::{Answer, Calls, Message, MultiShardId};
 use crate::shard::call::{Call, ClientId, OwnedCall};
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
 use crate::shard::ready_keys::Obstacle;
 use crate::shard::snapshot::ReaderGuard;
-use crate::shard::state::Shard;
-use attempt::{Attempt, attempt, attempt_next, failed, obstacle};
+use crate::shard::state::{Shard, WriteKind};
+use attempt::{Attempt, Sender, attempt, attempt_next, failed, obstacle};
 use cold_reads::{ColdReadResult, ReadTogether};
 use command_order::CommandOrder;
+use haypile_base::buggify;
+use haypile_base::clock::Moment;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
+use haypile_base::metrics::slow::Cause;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_base::sometimes;
+use haypile_base::util::time_slice::TimeSlice;
 use haypile_commands::command::execute::Executed;
 use haypile_commands::command::flag;
 use haypile_storage::binlog::Lsn;
@@ -44,47 +53,8 @@ use slab::Slab;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// A command that waits.
-struct Task {
-    client: ClientId,
-    seq: u64,
-    call: OwnedCall,
-    write: bool,
-    /// Whether this node was a replica when the command arrived.
-    was_replica: bool,
-    /// Its reply need not wait for replicas, although those of other tables do.
-    is_async: bool,
-    /// The last record that the reply depends on, if the command only reads.
-    awaited: Lsn,
-    /// Holds latches on its keys.
-    latched: bool,
-    /// It has already waited once for a latch without requesting one. If it meets another, it queues a request of its
-    /// own.
-    passed: bool,
-    /// How often it has waited for a ready key.
-    yielded: u8,
-    /// How often it has waited for reads from disk, and what these have brought.
-    cold_rounds: u8,
-    brought: Option<Brought>,
-    /// It runs on the pool as soon as it has its latches.
-    to_pool: bool,
-    /// It is known to take longer than a turn.
-    long: bool,
-    /// It has a place in the window of long commands.
-    is_in_window: bool,
-    /// It has waited for clients to read long replies, and does not do so again.
-    has_awaited_memory: bool,
-    /// It runs on the pool: until its result is taken, the generations that it may read are not erased.
-    on_pool: Option<ReaderGuard>,
-}
-
-impl Task {
-    /// Its client, if it still lets blocked clients go first.
-    fn yields(&self) -> Option<ClientId> {
-        (self.yielded < limits::READY_KEY_WAITS_MAX).then_some(self.client)
-    }
-}
+use task::{Length, Task, WaitsFor};
+use wait_times::LongWaits;
 
 /// Whether the node has become a replica since this command arrived. A client's write would then be lost, or would
 /// exist only here.
@@ -106,7 +76,10 @@ pub struct Tasks {
     tasks: Slab<Task>,
     /// Tasks that have what they waited for.
     ready: VecDeque<usize>,
+    /// The clients that have used up a time slice, each with `Task::was_replica` for its queued commands.
+    preempted: VecDeque<(ClientId, bool)>,
     pub postponed: Postponed,
+    pub long_waits: LongWaits,
     pub(super) reads: PendingReads,
     /// What was read for multi-shard transactions.
     pub(super) read_for_transactions: Vec<(MultiShardId, ShardId, Result<Brought, StoreError>)>,
@@ -120,7 +93,7 @@ pub struct Tasks {
 
 impl Tasks {
     pub fn is_empty(&self) -> bool {
-        self.tasks.is_empty()
+        self.tasks.is_empty() && self.preempted.is_empty()
     }
 
     /// Too many commands wait here: connections of this core should stop reading.
@@ -163,7 +136,7 @@ impl Tasks {
             self.order.queue(client, seq, call.to_owned());
             return None;
         }
-        match attempt_next(call, Some(client), false, None, local.of_mut(call.shard), context) {
+        match attempt_next(call, Sender::new(client), false, None, local.of_mut(call.shard), context) {
             Attempt::Done(reply, LogWait::Acknowledgeable(lsn)) => Some((reply, lsn)),
             Attempt::Done(reply, wait) => {
                 let of = local.of_mut(call.shard);
@@ -174,17 +147,10 @@ impl Tasks {
                 None
             }
             waiting => {
-                local.of_mut(call.shard).shard.end_batch();
+                let (of, was_replica) = (local.of_mut(call.shard), context.published.is_replica());
+                of.shard.end_batch();
                 self.order.begin(client, write);
-                let was_replica = context.published.is_replica();
-                self.park(
-                    (client, seq),
-                    call.to_owned(),
-                    was_replica,
-                    waiting,
-                    local.of_mut(call.shard),
-                    context,
-                );
+                self.park((client, seq), call.to_owned(), was_replica, waiting, of, context);
                 None
             }
         }
@@ -192,7 +158,24 @@ impl Tasks {
 
     /// Runs what another core has sent for one of its connections.
     pub fn run_all(&mut self, calls: &Calls, local: &mut LocalShards, context: &mut Context) {
+        match context.recorders.core.is_on() {
+            true => self.run_each::<true>(calls, local, context),
+            false => self.run_each::<false>(calls, local, context),
+        }
+    }
+
+    fn run_each<const RECORDS: bool>(
+        &mut self,
+        calls: &Calls,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        let mut slice = TimeSlice::default();
         for (seq, call) in calls.iter() {
+            if (slice.poll() || buggify!(Preempt)) && !self.order.must_queue(calls.client, false) {
+                self.preempt(calls.client, context.published.is_replica());
+            }
+            let began = RECORDS.then(Moment::now);
             if self.postponed.is_full() && !self.order.must_queue(calls.client, call.writes()) {
                 let (of, was_replica) = (local.of_mut(call.shard), context.published.is_replica());
                 self.order.begin(calls.client, call.writes());
@@ -202,7 +185,17 @@ impl Tasks {
                 let wait = LogWait::Acknowledgeable(lsn);
                 self.deliver(calls.client.core, answer, wait, local.of_mut(call.shard), context);
             }
+            if let Some(began) = began {
+                let shard = &mut local.of_mut(call.shard).shard;
+                context.recorders.note_run(&call, began.elapsed(), shard, context.hash_of(call.table));
+            }
         }
+    }
+
+    /// Makes a client's next commands wait for a later turn. They queue as behind a write, which keeps them in order.
+    fn preempt(&mut self, client: ClientId, was_replica: bool) {
+        self.order.begin(client, true);
+        self.preempted.push_back((client, was_replica));
     }
 
     /// Delivers a reply to the sender of the command: a client on some core, or this core itself.
@@ -243,42 +236,33 @@ impl Tasks {
         local: &mut LocalShard,
         context: &mut Context,
     ) {
-        let write = call.call().writes();
         let is_async = is_async_call(&call.call(), &local.shard, context);
-        let task = Task {
-            client,
-            seq,
-            call,
-            write,
-            was_replica,
-            is_async,
-            awaited: Lsn::ZERO,
-            latched: false,
-            passed: false,
-            yielded: 0,
-            cold_rounds: 0,
-            brought: None,
-            to_pool: false,
-            long: false,
-            is_in_window: false,
-            has_awaited_memory: false,
-            on_pool: None,
-        };
+        let task = Task::new((client, seq), call, was_replica, is_async);
         let id = self.tasks.insert(task);
         self.wait(id, why, local, context);
     }
 
-    fn wait(&mut self, id: usize, why: Attempt, local: &mut LocalShard, context: &mut Context) {
+    fn wait(&mut self, id: usize, mut why: Attempt, local: &mut LocalShard, context: &mut Context) {
         let task = &mut self.tasks[id];
+        let is_last_round = task.cold_rounds == Knob::ColdRounds.lower(limits::COLD_ROUNDS_MAX);
+        let needs_pool = matches!(why, Attempt::TooLong) || matches!(why, Attempt::Cold(_)) && is_last_round;
+        if needs_pool && task.needs_reserve(&local.shard) {
+            (task.length, why) = (task.length.max(Length::Long), Attempt::Stalled);
+        }
+        task.times.begin(why.cause(), context);
+        task.waits_for = WaitsFor::after(&why);
         match why {
             Attempt::Done(..) => unreachable!("a finished command does not wait"),
-            Attempt::Stalled => local.stalled_writes.push_back(id),
+            Attempt::Stalled => {
+                local.stalled_writes.push_back(id);
+                if task.is_overdue(context) {
+                    local.overdue_keys.extend(task.call.call().key_names());
+                }
+            }
             Attempt::Awaited(obstacle) => {
                 task.yielded += u8::from(matches!(*obstacle, Obstacle::Ready(_)));
-                (task.latched, task.to_pool) = (false, false);
                 local.shard.data.waiters.ready.wait(LatchHolder::Task(id), *obstacle);
-                let passing = local.shard.latches.release(&LatchHolder::Task(id));
-                self.look_again(passing);
+                self.release(id, &mut local.shard);
             }
             Attempt::Latched if task.passed => self.latch(id, &mut local.shard),
             Attempt::Latched => {
@@ -288,25 +272,27 @@ impl Tasks {
                     self.ready.push_back(id);
                 }
             }
-            Attempt::Cold(_) if task.cold_rounds == Knob::ColdRounds.lower(limits::COLD_ROUNDS_MAX) => {
+            Attempt::Cold(_) if is_last_round => {
                 sometimes!(ColdRoundsUsedUp);
                 self.run_on_pool(id, &mut local.shard, context);
             }
-            Attempt::Postponed => self.postponed.push(id, false),
+            Attempt::Postponed => self.postponed.push(id, task.client, false),
             Attempt::Cold(_) if !self.postponed.may_read(self.reads.of_tasks()) => {
-                self.postponed.push(id, task.brought.is_some());
+                task.waits_for = WaitsFor::Replies;
+                self.postponed.push(id, task.client, task.brought.is_some());
             }
             Attempt::Cold(wanted) => {
                 task.cold_rounds += 1;
                 self.reads.begin(Waiter::Task(id), wanted, task.brought.take(), &local.shard.data, context);
             }
-            Attempt::TooLong if task.is_in_window => self.run_on_pool(id, &mut local.shard, context),
+            Attempt::TooLong if task.length == Length::InWindow => {
+                self.run_on_pool(id, &mut local.shard, context)
+            }
             Attempt::TooLong => {
                 // Those in the window may need its latches.
-                (task.long, task.brought, task.latched, task.to_pool) = (true, None, false, false);
+                (task.length, task.brought) = (Length::Long, None);
                 self.postponed.long.push(id, context.clock.monotonic_ms());
-                let passing = local.shard.latches.release(&LatchHolder::Task(id));
-                self.look_again(passing);
+                self.release(id, &mut local.shard);
             }
             Attempt::LacksMemory => {
                 (task.has_awaited_memory, task.brought) = (true, None);
@@ -343,6 +329,7 @@ impl Tasks {
                 }
             }
             Some((Waiter::Task(id), Ok(brought))) => {
+                invariant!(matches!(self.tasks[id].waits_for, WaitsFor::Disk), "a read wakes its own task");
                 self.tasks[id].brought = Some(brought);
                 self.retry(id, None, local, context);
             }
@@ -358,18 +345,18 @@ impl Tasks {
     fn run_on_pool(&mut self, id: usize, shard: &mut Shard, context: &mut Context) {
         let task = &mut self.tasks[id];
         task.brought = None;
+        task.times.begin(if task.latched { Cause::LongCommand } else { Cause::Keys }, context);
         if !task.latched {
-            task.to_pool = true;
+            task.waits_for = WaitsFor::LatchesForPool;
             return self.latch(id, shard);
         }
         context.stats.long_commands += 1;
-        task.on_pool = Some(context.readers.begin());
         let call = task.call.take();
         let scope = context.scope_of(&call.call(), u32::MAX);
         let has_capacity = self.long_replies.load(Ordering::Relaxed) < limits::LONG_REPLIES_PER_CORE_MAX;
         let long_reply = (has_capacity && call.command.spec.has(flag::LONG_REPLY))
             .then(|| ReaderGuard::begin(&self.long_replies));
-        task.awaited = match call.command.spec.keys.go_beyond(&call.call().args) {
+        let read_upto = match call.command.spec.keys.go_beyond(&call.call().args) {
             true if shard.data.reads_wait => shard.log.written_or_pending(),
             true => Lsn::ZERO,
             false => {
@@ -378,23 +365,32 @@ impl Tasks {
                 shard.data.awaited(&keys, |table| context.hash_of(table))
             }
         };
-        let run = PoolRun::new(shard, call, scope, long_reply);
-        if !task.write {
-            task.latched = false;
-            let passing = shard.latches.release(&LatchHolder::Task(id));
-            self.look_again(passing);
+        task.waits_for = WaitsFor::Pool { _reading: context.readers.begin(), read_upto };
+        if context.recorders.core.is_on() && call.spans.len() <= limits::ARGS_PER_TURN_MAX {
+            context.recorders.note_run(&call.call(), 0, shard, scope.hash);
         }
-        let long = self.tasks[id].long;
+        let meter = context.recorders.meter_of_job(&call.call());
+        let run = PoolRun::new(shard, call, scope, long_reply).metered(meter);
+        if !task.write {
+            self.release(id, shard);
+        }
+        let long = self.tasks[id].length != Length::Short;
         context.jobs.read(long, move || JobResult::Ran { task: id, outcome: Box::new(run.run()) });
     }
 
     /// Makes the replies of commands that now run on the pool wait for this shard's log up to `upto`, since they may
     /// have read all of it.
     pub fn hold_readers(&mut self, shard: ShardId, upto: Lsn) {
-        let reads = |task: &Task| task.on_pool.is_some() && task.call.shard == shard;
-        for (_, task) in self.tasks.iter_mut().filter(|(_, task)| reads(task)) {
-            task.awaited = task.awaited.max(upto);
+        for (_, task) in self.tasks.iter_mut().filter(|(_, task)| task.call.shard == shard) {
+            if let WaitsFor::Pool { read_upto, .. } = &mut task.waits_for {
+                *read_upto = upto.max(*read_upto);
+            }
         }
+    }
+
+    fn release(&mut self, id: usize, shard: &mut Shard) {
+        self.tasks[id].latched = false;
+        self.look_again(shard.latches.release(&LatchHolder::Task(id)));
     }
 
     fn latch(&mut self, id: usize, shard: &mut Shard) {
@@ -453,8 +449,14 @@ impl Tasks {
             }
             let Some(id) = self.ready.pop_front() else { return };
             let task = &self.tasks[id];
+            invariant!(
+                matches!(task.waits_for, WaitsFor::Latches | WaitsFor::LatchesForPool),
+                "latches wake only the tasks that wait for them"
+            );
             let shard = &mut local.of_mut(task.call.shard).shard;
-            if task.to_pool && obstacle(shard, &task.call.call(), task.yields()).is_none() {
+            if matches!(task.waits_for, WaitsFor::LatchesForPool)
+                && obstacle(shard, &task.call.call(), task.sender()).is_none()
+            {
                 self.run_on_pool(id, shard, context);
             } else {
                 self.retry(id, None, local, context);
@@ -462,8 +464,14 @@ impl Tasks {
         }
     }
 
-    /// Retries postponed tasks as far as there is room for their replies.
+    /// Gives one preempted client its next time slice, and retries postponed tasks as far as there is room for their
+    /// replies.
     pub fn resume_postponed(&mut self, local: &mut LocalShards, context: &mut Context) {
+        if let Some((client, was_replica)) = self.preempted.pop_front() {
+            let _writer = CurrentWriter::is(client);
+            self.order.end(client, true);
+            self.run_queued(client, was_replica, None, local, context);
+        }
         for at in 0..self.postponed.count() {
             let Some(id) = self.postponed.pop(self.reads.of_tasks(), at == 0, context) else { break };
             if !self.drop_if_gone(id, local, context) {
@@ -482,7 +490,7 @@ impl Tasks {
             if self.drop_if_gone(id, local, context) {
                 self.postponed.long.end(None, now_ms);
             } else {
-                self.tasks[id].is_in_window = true;
+                self.tasks[id].length = Length::InWindow;
                 self.run_on_pool(id, &mut local.of_mut(self.tasks[id].call.shard).shard, context);
             }
         }
@@ -491,34 +499,25 @@ impl Tasks {
     fn drop_if_gone(&mut self, id: usize, local: &mut LocalShards, context: &mut Context) -> bool {
         let is_gone = !self.tasks[id].write && self.postponed.is_gone(self.tasks[id].client);
         if is_gone {
-            self.finish(
-                id,
-                ClientError::new("ERR the client has disconnected").into(),
-                Lsn::ZERO,
-                local,
-                context,
-            );
+            let reply = ClientError::new("ERR the client has disconnected").into();
+            self.finish(id, reply, Lsn::ZERO, local, context);
         }
         is_gone
     }
 
     /// Whether the core must not sleep, because postponed tasks may go on at any moment.
     pub fn awaits_cores(&self) -> bool {
-        self.postponed.awaits_cores(self.reads.of_tasks())
+        !self.preempted.is_empty() || self.postponed.awaits_cores(self.reads.of_tasks())
     }
 
-    /// Retries the writes that a shard did not take, in the order they came, as long as it takes them now.
+    /// Retries the writes that a shard did not take, in the order they came.
     pub fn retry_stalled(&mut self, at: LocalIndex, local: &mut LocalShards, context: &mut Context) {
+        local[at].overdue_keys.clear();
         for _ in 0..local[at].stalled_writes.len() {
             let id = local[at].stalled_writes.pop_front().expect("each is tried once");
-            self.retry(id, None, local, context);
-            // Then those behind it would have to wait, too; but on a full disk they may be refused, and they may
-            // be for another table than the one that is at its ceiling.
-            let LocalShard { shard, stalled_writes, .. } = &mut local[at];
-            let all_wait = !shard.is_full() && !shard.data.bounded_tables.has_waiting();
-            if all_wait && stalled_writes.back() == Some(&id) {
-                stalled_writes.rotate_right(1);
-                break;
+            match self.tasks[id].stays_stalled(&local[at].shard) {
+                true => self.wait(id, Attempt::Stalled, &mut local[at], context),
+                false => self.retry(id, None, local, context),
             }
         }
     }
@@ -536,7 +535,8 @@ impl Tasks {
             return self.finish(id, ClientError::READONLY.into(), Lsn::ZERO, local, context);
         }
         if self.postponed.is_full() && !write && !latched && self.tasks[id].brought.is_none() {
-            return self.postponed.push(id, false);
+            self.tasks[id].waits_for = WaitsFor::Replies;
+            return self.postponed.push(id, client, false);
         }
         // The call is taken out while it runs: nothing it does can touch its own task.
         let call = self.tasks[id].call.take();
@@ -545,7 +545,7 @@ impl Tasks {
         let fetched = fetched.as_ref().or_else(|| task.brought.as_ref()?.if_current(&of.shard.data));
         let lacks_memory = context.clients_lack_memory;
         context.clients_lack_memory &= !task.has_awaited_memory && !latched;
-        let attempted = attempt(&call.call(), task.yields(), latched, fetched, of, context);
+        let attempted = attempt(&call.call(), task.sender(), latched, fetched, of, context);
         context.clients_lack_memory = lacks_memory;
         match attempted {
             Attempt::Done(reply, wait) => self.finish(id, reply, wait.lsn(), local, context),
@@ -565,9 +565,11 @@ impl Tasks {
         local: &mut LocalShards,
         context: &mut Context,
     ) {
-        let Task { client, seq, call, write, was_replica, is_async, latched, is_in_window, .. } =
+        let Task { client, seq, call, write, was_replica, is_async, latched, length, times, .. } =
             self.tasks.remove(id);
-        if is_in_window {
+        let cause = self.long_waits.cause(times, context);
+        self.long_waits.report(client, seq, cause, context);
+        if length == Length::InWindow {
             self.postponed.long.end(Some(reply.about_bytes()), context.clock.monotonic_ms());
         }
         let _writer = CurrentWriter::is(client);
@@ -576,19 +578,32 @@ impl Tasks {
         let wait = LogWait::new(is_async, lsn, &mut of.shard);
         let reply = context.note_events(shard, reply, wait.of_events(&of.shard, context));
         if latched {
-            let passing = of.shard.latches.release(&LatchHolder::Task(id));
-            self.look_again(passing);
+            self.look_again(of.shard.latches.release(&LatchHolder::Task(id)));
         }
         let answer = Answer { conn: client.conn, seq, reply };
         self.deliver(client.core, answer, wait, of, context);
         self.order.end(client, write);
+        self.run_queued(client, was_replica, cause.and(Some(Cause::EarlierCommand)), local, context);
+    }
+
+    /// Runs a client's queued commands for one time slice. `cause` is what the slow log is to say of their wait.
+    fn run_queued(
+        &mut self,
+        client: ClientId,
+        was_replica: bool,
+        cause: Option<Cause>,
+        local: &mut LocalShards,
+        context: &mut Context,
+    ) {
+        let mut slice = TimeSlice::default();
         while let Some((seq, call)) = self.order.next(client) {
+            self.long_waits.report(client, seq, cause, context);
             let (shard, write) = (call.shard, call.call().writes());
             let of = local.of_mut(shard);
             let attempted = match comes_too_late(write, was_replica, context) {
                 true => Attempt::Done(ClientError::READONLY.into(), LogWait::NONE),
                 false if self.postponed.is_full() => Attempt::Postponed,
-                false => attempt(&call.call(), Some(client), false, None, of, context),
+                false => attempt(&call.call(), Sender::new(client), false, None, of, context),
             };
             match attempted {
                 Attempt::Done(reply, wait) => {
@@ -597,6 +612,9 @@ impl Tasks {
                     self.deliver(client.core, answer, wait, of, context);
                 }
                 waiting => self.park((client, seq), call, was_replica, waiting, of, context),
+            }
+            if slice.poll() {
+                return self.preempt(client, was_replica);
             }
         }
     }
@@ -611,10 +629,13 @@ impl Tasks {
     ) {
         let task = &mut self.tasks[id];
         let _writer = CurrentWriter::is(task.client);
-        task.on_pool = None;
+        let WaitsFor::Pool { read_upto, .. } = task.waits_for else {
+            unreachable!("nothing else wakes a task that is on the pool")
+        };
+        task.waits_for = WaitsFor::Commit;
         let Outcome { call, done, large } = refuse_long_reply(outcome, context.setting.reply_max_bytes);
         context.stats.note_look_ups(done.look_ups);
-        let (of, awaited) = (local.of_mut(call.shard), task.awaited);
+        let of = local.of_mut(call.shard);
         let (deletes, origin) = (!call.command.spec.has(flag::DENYOOM), call.command.origin());
         let reply = done.reply.map_err(|stop| failed(&call.call(), stop));
         task.call = call;
@@ -625,18 +646,24 @@ impl Tasks {
             (Ok(reply), Some(mut work)) => {
                 work.deletes |= deletes;
                 work.adds &= !deletes;
+                of.upkeep.pacer.charge(task.client, Sizes::of_record(work.body.len()));
                 return of.large_commits.push(LargeCommit::new(work, CommitOf::Task { id, reply }));
             }
-            (Ok(reply), None) if done.effects.is_empty() => (reply, awaited),
+            (Ok(reply), None) if done.effects.is_empty() => (reply, read_upto),
             (Ok(_), None) if of.shard.refuses(&done.effects, deletes) => {
                 (Reply::Error(ClientError::DISK_FULL), Lsn::ZERO)
             }
             (Ok(reply), None) => {
-                if !of.shard.admits(deletes) || of.shard.holds_back(&task.call.call()) {
+                if !of.shard.may_write(WriteKind::Command { deletes })
+                    || of.shard.holds_back(&task.call.call())
+                {
                     // The keys stay latched; the command runs again when the shard takes writes.
+                    task.times.begin(Cause::WriteStall, context);
+                    (task.waits_for, task.length) = (WaitsFor::Shard, task.length.max(Length::Long));
                     return of.stalled_writes.push_back(id);
                 }
-                (reply, of.shard.join(&done.effects, origin, context.clock.now_ms()))
+                let join = |of: &mut LocalShard| of.shard.join(&done.effects, origin, context.clock.now_ms());
+                (reply, of.charging(task.client, join))
             }
             (Err(reply), _) => (reply, Lsn::ZERO),
         };

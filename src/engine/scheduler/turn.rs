@@ -6,6 +6,7 @@
 use super::after_waiters::Then;
 use super::context::Context;
 use super::failure;
+use super::invariants;
 use super::jobs::{JobResult, MaintenanceEvent};
 use super::large_commits::{CommitOf, Progress};
 use super::local::{LocalIndex, LocalShard};
@@ -23,6 +24,7 @@ use crate::shard::latch::LatchHolder;
 use crate::shard::state::Shard;
 use crate::shard::waiters::Woken;
 use haypile_base::error::{ClientError, Fault};
+use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::reply::Reply;
@@ -102,7 +104,8 @@ impl Owner {
                     self.unlogged.push(hold_answers(local, &mut self.tasks, context));
                 }
             }
-            // They will never flush their participant records, and no log may grow for ever.
+            // Failed shards never flush their participant records. Count those as flushed, or this log would have to
+            // keep their commit records, and grow for ever.
             failed.iter().for_each(|shard| local.upkeep.wholes.persisted(*shard, u64::MAX));
         }
     }
@@ -115,7 +118,8 @@ impl Owner {
             tasks.finish(id, ClientError::DISK_FAILED.into(), Lsn::ZERO, local, context);
         }
         tasks.retry_stalled(at, local, context);
-        // The commands that were queued behind these may have written other shards, whose turn may be over.
+        // Commands that were queued behind the failed ones may have written to shards whose logs this turn has already
+        // written, so another turn must follow at once.
         self.large_commits_moved |= tasks.has_ready() || local.shards().any(Shard::has_unwritten);
         failed::answer_all(&mut self.replication[at.0], &local[at], context);
         let shard = &mut local[at].shard;
@@ -146,6 +150,7 @@ impl Owner {
                     maintenance.log.reserve(shard, context);
                     maintenance.disk.note_flushed(shard, &flushed.sizes, context);
                     maintenance.disk.advance(shard, &maintenance.sealing, context);
+                    maintenance.pace(shard, context);
                     let id = shard.id;
                     if let Some(files) = flushed.not_taken {
                         self.replication[at.0].not_taken(id, files);
@@ -264,10 +269,9 @@ impl Owner {
         }
     }
 
-    /// Runs stalled writes if the shard accepts them now, or if its disk is full, in which case they are refused.
-    fn resume_writes_if_possible(&mut self, at: LocalIndex) {
-        let local = &self.local[at];
-        if (local.shard.accepts_writes() || local.shard.is_full()) && local.has_stalled() {
+    /// Runs the stalled writes that the shard accepts now. If its disk is full, they are refused.
+    pub(super) fn resume_writes_if_possible(&mut self, at: LocalIndex) {
+        if self.local[at].has_stalled() {
             self.resume_writes(at);
         }
     }
@@ -401,6 +405,9 @@ impl Owner {
         self.pattern_deletes.end(&self.local, &mut self.context);
         self.read_missed();
         self.context.jobs.submit();
+        if knobs::are_on() {
+            invariants::check_turn(self);
+        }
         Ok(())
     }
 
@@ -458,7 +465,8 @@ impl Owner {
     /// Does one turn's piece of the large commit that is under way on a shard; false if there was nothing to do.
     fn advance_large(&mut self, at: LocalIndex) -> bool {
         let LocalShard { shard, upkeep: maintenance, large_commits, .. } = &mut self.local[at];
-        // Otherwise the shards of this core could take turns at keeping those requests waiting.
+        // Requests about many keys wait for a moment in which no large commit is partly visible. Only such commits go
+        // on meanwhile, or overlapping commits on this core's shards could starve the requests.
         if !self.after_large_commits.is_empty() && !large_commits.is_partly_visible() {
             return false;
         }
@@ -508,7 +516,7 @@ impl Owner {
                 let appended = Appended { from, stream, lsn: theirs, own: lsn };
                 appended.answer(&mut self.local[at], context);
             }
-            // Its shares answer.
+            // Each shard answers for its own share, in `end_share`.
             CommitOf::Replicated { .. } => {}
         }
     }
@@ -524,7 +532,8 @@ impl Owner {
                 self.local[at].async_commits.remove(&txn_id);
                 multi_shard_commits::done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
             }
-            // Its link has ended, and what it has sent after this record must not be taken without it.
+            // A primary's record is refused only if its link has ended. The link's later requests build on the record,
+            // so they are dropped too.
             CommitOf::Primary { .. } => self.replication[at.0].drop_abandoned(),
             CommitOf::Replicated { shares, .. } => {
                 shares.iter().for_each(|share| failed::refuse_share(share, failed::NO_SPACE, context));
@@ -535,8 +544,8 @@ impl Owner {
 }
 
 /// Updates how far a log is stable. Where no table needs replicas, distributed transactions wait until replicas have
-/// synced their records (`Quorum::of_majority` in the crate `control`), so these sync at once for a while. Returns
-/// whether the replication thread is to be woken, to acknowledge that.
+/// synced their records (`Quorum::of_majority` in the crate `control`). So after such a record, the node syncs its logs
+/// without delay for a while. Returns whether the replication thread is to be woken, to acknowledge a sync.
 #[inline]
 fn advance_stable(shard: &mut Shard, context: &Context) -> bool {
     let (published, before, monotonic_ms) =

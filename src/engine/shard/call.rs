@@ -60,8 +60,13 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
+    /// The length of its arguments.
+    pub fn bytes(&self) -> usize {
+        self.args.iter(0).map(<[u8]>::len).sum()
+    }
+
     pub fn to_owned(&self) -> OwnedCall {
-        let mut bytes = Vec::with_capacity(self.args.iter(0).map(<[u8]>::len).sum());
+        let mut bytes = Vec::with_capacity(self.bytes());
         let mut spans = Vec::with_capacity(self.args.len());
         for arg in self.args.iter(0) {
             spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });

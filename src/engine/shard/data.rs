@@ -3,7 +3,7 @@
 //!
 //! Turns and recovery use the same code. This module does not read the log: the caller passes the LSN of each record.
 
-use super::files_in_memory::{ElementOdds, FilesInMemory};
+use super::files_in_memory::{ElementOdds, FilesInMemory, known};
 use super::freed::Freed;
 use super::garbage::Garbage;
 use super::hot::{Hot, KnownRow, PreviousRow, RowNameRef};
@@ -185,6 +185,10 @@ impl Data {
         self.memtable_bytes() as f64 / self.memtable_max_bytes() as f64
     }
 
+    pub(crate) fn flush_bytes(&self) -> usize {
+        self.flush_bytes
+    }
+
     fn memtable_max_bytes(&self) -> usize {
         if self.hot.is_frozen() { self.flush_bytes } else { 2 * self.flush_bytes }
     }
@@ -329,6 +333,10 @@ impl Data {
                         self.waiters.adopted(*table);
                     }
                 }
+                invariant!(
+                    self.slots.has_positions_after(wide, touches),
+                    "all nodes continue from the same indexes after {wide:?}"
+                );
                 let emptied = &self.slots.garbage()[garbage..];
                 self.hot.forget(emptied);
                 self.freed.iter_mut().for_each(|freed| freed.generations.extend(emptied));
@@ -547,6 +555,9 @@ impl Data {
             self.deletions = 0;
         }
         self.forget_flushed();
+        if knobs::are_on() {
+            self.slots.check_generations();
+        }
         // An unfinished large commit does not count.
         let upto = self.applied_before.map_or(position, |unfinished| position.min(unfinished - 1));
         let mut own_rows = SystemRows::new(upto.max(self.files_upto), upto);
@@ -582,6 +593,7 @@ impl Data {
 
     /// Notes that the frozen memtable is flushed. `written` is its last record.
     pub fn note_flushed(&mut self, written: u64, name_tables: NameTables) {
+        invariant!(written >= self.flushed_upto, "memtables are flushed in the order of the log");
         self.flushed_upto = written;
         self.unflushed[1] = 0;
         self.earliest_expiry_ms[2] = self.earliest_expiry_ms[2].min(self.earliest_expiry_ms[1]);
@@ -598,11 +610,7 @@ impl Data {
         match self.hot.peek(RowNameRef { incarnation: generation, name }) {
             KnownRow::Row(row) => Some(Some(row)),
             KnownRow::Absent => Some(None),
-            KnownRow::Unknown => match self.store.row_cached(generation, name) {
-                Ok(Cached::Found(row)) => Some(Some(row)),
-                Ok(Cached::Absent) => Some(None),
-                Ok(Cached::Miss) | Err(_) => None,
-            },
+            KnownRow::Unknown => known(self.store.row_cached(generation, name)),
         }
     }
 
@@ -618,16 +626,11 @@ impl Data {
         if !matches!(self.hot.peek(key), KnownRow::Unknown) {
             return self.peek_row(generation, name);
         }
-        match (FilesInMemory { store: &self.store, fetched }).peek_row(&mut self.odds, key) {
-            Ok(Cached::Found(row)) => {
-                if expiry_times(&row).any(|at_ms| at_ms <= now_ms) {
-                    self.hot.fill(generation, name, &row, (now_ms / 1000) as u32);
-                }
-                Some(Some(row))
-            }
-            Ok(Cached::Absent) => Some(None),
-            Ok(Cached::Miss) | Err(_) => None,
+        let row = known(FilesInMemory { store: &self.store, fetched }.peek_row(&mut self.odds, key))?;
+        if let Some(due) = row.as_ref().filter(|row| expiry_times(row).any(|at_ms| at_ms <= now_ms)) {
+            self.hot.fill(generation, name, due, (now_ms / 1000) as u32);
         }
+        Some(row)
     }
 
     /// Uses a row, which may be among what was `fetched` from the disk. A row of the files is cached.

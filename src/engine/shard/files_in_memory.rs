@@ -163,3 +163,12 @@ fn search<T>(
     odds.note(matches!(found, Cached::Miss));
     Ok(found)
 }
+
+/// None if only the disk can tell. An error is reported by the command that needs the data.
+pub(super) fn known<T>(found: Result<Cached<T>, StoreError>) -> Option<Option<T>> {
+    match found {
+        Ok(Cached::Found(found)) => Some(Some(found)),
+        Ok(Cached::Absent) => Some(None),
+        Ok(Cached::Miss) | Err(_) => None,
+    }
+}

@@ -15,6 +15,7 @@ use haypile_base::buggify;
 use haypile_base::error::Stop;
 use haypile_base::invariant;
 use haypile_base::knobs::Knob;
+use haypile_base::limits::pacing::KEPT_ROWS_MAX;
 use haypile_base::util::heap::{allocated, of_value};
 use haypile_base::value::{Blob, copied};
 use haypile_io::runtime::reaper;
@@ -153,6 +154,8 @@ pub struct Hot {
     frozen: Option<Arc<Memtable>>,
     /// Whether the frozen memtable is flushed.
     flushed: bool,
+    /// Of the current and the frozen memtable: some rows that were in memory before they were written there.
+    in_use: [Vec<RowName>; 2],
     /// They mirror what the files hold.
     name_tables: Arc<NameTables>,
     /// The number of memtables before the current one.
@@ -162,6 +165,8 @@ pub struct Hot {
 }
 
 const BYTES_PER_GHOST: u64 = 2 << 10;
+const KEPT_ROW_MAX_BYTES: usize = 4 << 10;
+const KEPT_NAME_MAX_BYTES: usize = 128;
 
 impl Hot {
     /// The caches of rows and elements share `max_bytes` by their use.
@@ -175,6 +180,7 @@ impl Hot {
             memtable: Memtable::default(),
             frozen: None,
             flushed: false,
+            in_use: Default::default(),
             name_tables: Arc::default(),
             freezes: 0,
             uses: None,
@@ -360,6 +366,13 @@ impl Hot {
                 None => self.row_in_tables(name),
             },
         };
+        if !unflushed
+            && matches!(row, KnownRow::Row(_))
+            && self.in_use[0].len() < KEPT_ROWS_MAX
+            && name.name.len() <= KEPT_NAME_MAX_BYTES
+        {
+            self.in_use[0].push(RowName::new(name.incarnation, name.name));
+        }
         PreviousRow { row, unfiled: unflushed, deletions: replaced.deletions }
     }
 
@@ -414,6 +427,7 @@ impl Hot {
 
     /// Empties the caches of rows and of elements.
     pub(crate) fn forget_cached(&mut self) {
+        self.in_use = Default::default();
         self.forget_elements();
         reaper::free(std::mem::replace(
             &mut self.rows,
@@ -447,6 +461,7 @@ impl Hot {
         assert!(!self.is_frozen(), "one memtable is written to files after the other");
         self.flushed = false;
         self.freezes += 1;
+        self.in_use = [Vec::new(), std::mem::take(&mut self.in_use[0])];
         let next = self.memtable.next();
         self.frozen.insert(Arc::new(std::mem::replace(&mut self.memtable, next))).clone()
     }
@@ -488,12 +503,25 @@ impl Hot {
         }
     }
 
-    /// Drops the flushed memtable. Returns whether there was one.
+    /// Drops the flushed memtable, and returns whether there was one. Rows that are in use go to the cache, or a bulk
+    /// load would push all that other clients write out of memory.
     pub fn forget_flushed(&mut self) -> bool {
-        let forgotten = self.frozen.take_if(|_| self.flushed);
-        let had = forgotten.is_some();
-        forgotten.into_iter().for_each(reaper::free);
-        had
+        let Some(flushed) = self.frozen.take_if(|_| self.flushed) else { return false };
+        for RowName { incarnation: generation, name } in std::mem::take(&mut self.in_use[1]) {
+            if self.memtable.row(generation, &name).is_none()
+                && let (Some(Some(row)), Some(used_s)) =
+                    (flushed.row(generation, &name), flushed.used_s(generation, &name))
+                && row.weight() <= KEPT_ROW_MAX_BYTES
+            {
+                // A replicated row shares its memory with the rest of its record, which the cache would not count.
+                let mut encoded = Vec::new();
+                row.encode_into(&mut encoded);
+                let copy = Row::decode(&copied(&encoded)).expect("it has just been encoded");
+                self.fill(generation, &name, &copy, used_s);
+            }
+        }
+        reaper::free(flushed);
+        true
     }
 
     pub(crate) fn flushes(&self) -> Flushes {
@@ -587,7 +615,15 @@ mod tests {
         hot.freeze();
         hot.note_flushed(NameTables::default());
         hot.forget_flushed();
-        assert!(matches!(hot.row(at("a"), 1), KnownRow::Unknown));
+        assert!(matches!(hot.row(at("a"), 1), KnownRow::Row(row) if row == value(20)), "it is in use");
+        write(&mut hot, at("a"), Some(value(30)), 2, 1);
+        for _ in 0..2 {
+            hot.freeze();
+            write(&mut hot, at("a"), None, 3, 1);
+            hot.note_flushed(NameTables::default());
+            hot.forget_flushed();
+            assert!(hot.cached(at("a")).is_none());
+        }
     }
 
     #[test]

@@ -169,6 +169,12 @@ impl HotElements {
         self.runs.entries.remove(head).into_iter().for_each(|(_, runs)| free(runs));
     }
 
+    pub(super) fn has_ranges(&self, head: &[u8]) -> bool {
+        self.indexes.entries.contains_key(head)
+            || self.sorted_sets.entries.contains_key(head)
+            || self.runs.entries.contains_key(head)
+    }
+
     /// Updates runs, indexes and sorted sets after a write.
     pub fn write(&mut self, at: ElementParts<'_>, value: Option<&Bytes>) {
         let sub = at.sub;

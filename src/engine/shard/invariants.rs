@@ -2,12 +2,15 @@
 //!
 //! The files are read only as far as RocksDB's cache has them, so that the checks turn no cold read into a warm one.
 
+use super::data::Data;
+use super::files_in_memory::known;
 use super::hot::{Hot, RowNameRef};
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_storage::store::effects::{BodyReader, Operation};
 use haypile_storage::store::tx::{Change, Effect, Visit};
-use haypile_storage::store::{Cached, ElementParts, ElementRange, Row, Step, Store, StoreError};
+use haypile_storage::store::{ElementParts, ElementRange, Row, Step, Store, element_head};
+use rustc_hash::FxHashSet;
 
 const STALE: &str = "caches and name tables have what the memtables and the files have";
 
@@ -25,7 +28,7 @@ impl Uncached<'_> {
     }
 
     #[cold]
-    pub(super) fn check_row(self, name: RowNameRef<'_>, read: &Row) {
+    pub fn check_row(self, name: RowNameRef<'_>, read: &Row) {
         if let Some(stored) = self.row(name) {
             assert_eq!(Some(read), stored.as_ref(), "{STALE}: the row of {}", name.name.escape_ascii());
         }
@@ -58,28 +61,63 @@ impl Uncached<'_> {
     }
 }
 
-/// An error is reported by the command that needs the data.
-fn known<T>(found: Result<Cached<T>, StoreError>) -> Option<Option<T>> {
-    match found {
-        Ok(Cached::Found(found)) => Some(Some(found)),
-        Ok(Cached::Absent) => Some(None),
-        Ok(Cached::Miss) | Err(_) => None,
+/// Whether to make a check that takes this many steps. On average, a check then costs no more than a small one.
+pub fn is_sampled(steps: usize) -> bool {
+    const ALWAYS_STEPS: usize = 32;
+    steps <= ALWAYS_STEPS || fastrand::usize(..steps) < ALWAYS_STEPS
+}
+
+fn logged_effects(body: &[u8]) -> Vec<Effect> {
+    let effect = |operation: Result<_, _>| match operation {
+        Ok(Operation::Effect(effect)) => effect,
+        other => panic!("the record of a command has only effects that can be read: {other:?}"),
+    };
+    BodyReader::new(Bytes::copy_from_slice(body))
+        .expect("a record begins with its format")
+        .map(effect)
+        .collect()
+}
+
+/// Compares the record at `lsn` with the effects that it was made of, and with what readers now see of its keys.
+#[cold]
+pub(super) fn check_record(data: &Data, body: &[u8], effects: &[Effect], lsn: u64) {
+    data.slots.check_written(effects.iter().map(|effect| (effect.table, effect.slot)));
+    let (logged, hot, mut later) = (logged_effects(body), &data.hot, FxHashSet::default());
+    assert_eq!(logged.len(), effects.len(), "a record has all effects of its command");
+    for (Effect { table, slot, name, change, .. }, effect) in logged.iter().zip(effects).rev() {
+        assert_eq!(
+            (*table, *slot, &name[..], change),
+            (effect.table, effect.slot, &effect.name[..], &effect.change),
+            "a record replays to the effects that were applied"
+        );
+        let row = match change {
+            Change::Put(row) => Some(row),
+            Change::Delete => None,
+            Change::Element { .. } => continue,
+        };
+        if !later.insert((*table, *slot, &name[..])) {
+            continue;
+        }
+        let key = RowNameRef { incarnation: data.slots.get(*table, *slot).incarnation, name };
+        let shown = name.escape_ascii();
+        assert_eq!(hot.written(key).and_then(Option::as_ref), row, "readers see the logged row of {shown}");
+        assert!(row.is_none() || hot.lsn(key) == lsn, "readers of {shown} wait for its record {lsn}");
+        assert!(hot.cached(key).is_none(), "no row is both cached and in a memtable: {shown}");
+        let complete = row.and_then(Row::version).filter(|of| hot.complete_version(key, *of).is_some());
+        assert!(
+            complete.is_none_or(|of| !hot.elements.has_ranges(&element_head(key.incarnation, name, of))),
+            "no range is cached of a collection whose writes bypass the caches: {shown}"
+        );
     }
 }
 
 /// `body` is the record of a write batch, and `written` the effects of its commands, in order.
 #[cold]
 pub(super) fn check_batch(body: &[u8], written: &[Effect]) {
-    let logged =
-        BodyReader::new(Bytes::copy_from_slice(body)).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let logged = logged.expect("the record of a write batch can be read");
-    let logged = logged.iter().filter_map(|operation| match operation {
-        Operation::Effect(effect) => Some(effect),
-        Operation::SlotWide(_) => None,
-    });
+    let logged = logged_effects(body);
     for effect in written {
         assert_eq!(
-            last_change(logged.clone(), effect),
+            last_change(logged.iter(), effect),
             last_change(written.iter(), effect),
             "the record of a write batch replays to what its commands wrote"
         );

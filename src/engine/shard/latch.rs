@@ -307,6 +307,49 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         self.by_owner.contains_key(owner)
     }
 
+    /// Whether `owner` has been granted latches, exclusive ones if `exclusive`.
+    pub(crate) fn are_held_by(&self, owner: &O, exclusive: bool) -> bool {
+        let queued = self.by_owner.get(owner).map(|number| &self.requests[number]);
+        queued.is_some_and(|queued| queued.is_held() && (queued.request.exclusive || !exclusive))
+    }
+
+    /// Roughly the steps that `check` takes.
+    pub(crate) fn size(&self) -> usize {
+        self.keys.len() + self.requests.len() * (1 + self.wide.len())
+    }
+
+    /// Asserts that latches exclude each other, and that every waiting request will be woken.
+    pub(crate) fn check(&self) {
+        let mut wakes: FxHashMap<Number, usize> = FxHashMap::default();
+        let held_up = self.requests.values().flat_map(|queued| &queued.holds_up);
+        for number in held_up.chain(self.freed.iter().map(|(_, number)| number)) {
+            *wakes.entry(*number).or_default() += 1;
+        }
+        for (number, queued) in &self.requests {
+            let wakes = wakes.remove(number).unwrap_or(0);
+            assert_eq!(queued.earlier + queued.passed_by, wakes, "each release that is awaited will wake");
+            let is_owned = self.by_owner.get(&queued.request.owner) == Some(number);
+            assert!(is_owned != queued.given_up, "the owner of a request can release it");
+            let LatchTarget::Keys(keys) = &queued.request.names else { continue };
+            for key in keys.iter().filter(|_| queued.is_held()) {
+                let Uses { holders, exclusively, .. } = &self.keys[key];
+                // Searching the many readers of a hot key for each of them would take too long.
+                assert!(holders.len() > 16 || holders.contains(number), "commands see the latch on {key:?}");
+                assert_eq!(*exclusively, queued.request.exclusive, "no writer shares {key:?} with readers");
+                assert!(
+                    !exclusively || holders.iter().all(|holder| holder == number),
+                    "{key:?} has one writer"
+                );
+            }
+        }
+        assert!(wakes.is_empty(), "no request is woken after its release");
+        assert!(!self.is_empty() || self.keys.is_empty() && self.wide.is_empty(), "releases leave nothing");
+        assert!(
+            self.is_empty() || !self.freed.is_empty() || self.requests.values().any(QueuedRequest::is_held),
+            "requests never wait only for each other"
+        );
+    }
+
     /// Adds keys to the exclusive latch that `owner` holds on others. Returns false, and changes nothing, if it would have to
     /// wait for one.
     pub(crate) fn widen(&mut self, owner: &O, keys: &[(TableId, Bytes)]) -> bool {

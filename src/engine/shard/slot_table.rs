@@ -10,7 +10,7 @@ use haypile_base::invariant;
 use haypile_base::knobs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::{Touch, renewed_term};
-use haypile_storage::store::effects::{Adopted, SlotRange};
+use haypile_storage::store::effects::{Adopted, SlotRange, SlotWide};
 use haypile_storage::store::{Generation, SlotCounts, SlotEntry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::Ordering;
@@ -115,6 +115,29 @@ impl SlotTable {
             for (table, slot) in slots {
                 let is_here = self.is_placed(slot) && !(is_current && drained.contains(&(table, slot)));
                 assert!(is_here, "no write is logged for a slot that has left: {slot:?} of {table:?}");
+            }
+        }
+    }
+
+    /// Called before the table is flushed.
+    pub(super) fn check_generations(&self) {
+        let mut used = FxHashSet::default();
+        for generation in self.generations().into_iter().chain(self.reserved.iter().copied()) {
+            assert!(used.insert(generation), "no two slots or copies share {generation:?}");
+            assert!(generation < self.next_generation, "{generation:?} is never given out again");
+        }
+        assert!(!self.garbage.iter().any(|of| used.contains(of)), "no generation in use is garbage");
+    }
+
+    /// Whether the slots have the positions that every node derives from a record with this operation.
+    pub(super) fn has_positions_after(&self, wide: &SlotWide, touches: &[Touch]) -> bool {
+        let next = |table, slot| self.get(table, slot).next_index;
+        match wide {
+            SlotWide::SwapTables { a, b, slots } => {
+                exchanged(touches, *a, *b, slots).all(|slot| next(*a, slot) == next(*b, slot))
+            }
+            SlotWide::Flush { .. } | SlotWide::Adopt { .. } => {
+                touches.iter().all(|touch| next(touch.table, touch.slot) > touch.index)
             }
         }
     }

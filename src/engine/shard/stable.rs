@@ -5,6 +5,7 @@
 //! logs held when they were latched, and every record on those before it. This module does not read logs: the caller
 //! says how far its own log is durable, and the other shards publish their stable LSNs.
 
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::Lsn;
 use std::collections::VecDeque;
@@ -72,6 +73,10 @@ impl StableLsn {
     pub fn depends(&mut self, lsn: Lsn, other: ShardId, other_lsn: Lsn, monotonic_ms: u64) {
         // A log loses no record without all later ones.
         if other != self.shard && !self.is_stable(other, other_lsn) {
+            invariant!(
+                lsn > self.upto && self.open.back().is_none_or(|last| last.lsn <= lsn),
+                "dependencies are noted in the order of the log, before {lsn:?} is stable"
+            );
             self.open.push_back(Dependency { lsn, other, other_lsn, since_ms: monotonic_ms });
         }
     }

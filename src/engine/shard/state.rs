@@ -4,6 +4,8 @@
 //! says how much of the log replicas may receive, and `acknowledgeable` which replies may be sent. This module knows
 //! nothing of sockets or other shards.
 
+mod admission;
+
 use super::call::Call;
 use super::data::Data;
 use super::encoded::ShardWork;
@@ -19,7 +21,6 @@ use haypile_base::error::{ClientError, Fault, Stop};
 use haypile_base::invariant;
 use haypile_base::keyevent::Classes;
 use haypile_base::knobs;
-use haypile_base::limits::COMMIT_CAPACITY_BYTES;
 use haypile_base::metrics::CoreStats;
 use haypile_base::metrics::micros::Micros;
 use haypile_base::metrics::shard::LogCounters;
@@ -36,43 +37,11 @@ use haypile_storage::store::{ElementParts, FetchedValue, Wanted};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
+pub use admission::AcceptedWrites;
+pub(crate) use admission::{Admission, Room, WriteKind};
+
 /// Under `appendfsync everysec`, replies begin to wait for the disk when a record is older than this and not stable.
 const EVERYSEC_WAIT_MS: u64 = 1000;
-
-/// On a full disk, the log's remaining space is kept for commands that need little, like LPOP and EXPIRE, and the last
-/// half of that for deletions alone. The values are fractions of a turn's maximum: see `Writer::has_capacity_for_part`.
-const SPACE_FOR_SMALL_WRITES: u64 = 2;
-const SPACE_FOR_DELETIONS: u64 = 8;
-
-/// Which writes a shard accepts, given the free space on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AcceptedWrites {
-    Everything,
-    /// Only writes that add no data.
-    Deletions,
-    Nothing,
-}
-
-impl AcceptedWrites {
-    /// `deletes` means that the write adds no data.
-    pub fn refuses(self, deletes: bool) -> bool {
-        match self {
-            AcceptedWrites::Everything => false,
-            AcceptedWrites::Deletions => !deletes,
-            AcceptedWrites::Nothing => true,
-        }
-    }
-}
-
-/// Whether the node's files are within `max_disk_bytes`, together with what is about to be written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
-    Enough,
-    /// Writes wait for evictions and compactions.
-    Awaited,
-    /// These have not helped, so the disk counts as full.
-    Lacking,
-}
 
 pub struct Shard {
     pub id: ShardId,
@@ -91,7 +60,7 @@ pub struct Shard {
     body: Vec<u8>,
     /// The scratch space of the running command; kept for its allocation.
     changes: OwnChanges,
-    batch: WriteBatch,
+    pub(crate) batch: WriteBatch,
     /// The last attempt to prepare a log segment failed.
     log_full: bool,
     pub flush_room: FlushSpace,
@@ -104,6 +73,8 @@ pub struct Shard {
     pub sync_times: Micros,
     /// Its files are about to move to another disk, so RocksDB is given no new ones.
     pub is_relocating: bool,
+    /// The cluster takes a cut, so no commit begins.
+    pub(crate) is_paused: bool,
     has_failed: bool,
 }
 
@@ -150,6 +121,7 @@ impl Shard {
             counters: LogCounters::default(),
             sync_times: Micros::default(),
             is_relocating: false,
+            is_paused: false,
             has_failed: false,
         };
         shard.set_fsync(fsync);
@@ -213,77 +185,6 @@ impl Shard {
 
     pub fn fsync(&self) -> Fsync {
         self.fsync
-    }
-
-    /// Writes may run, as far as memory and `max_disk_bytes` are concerned.
-    pub fn accepts_writes(&self) -> bool {
-        self.accepts(false)
-    }
-
-    /// The same for writes that add little or no data, if `deletes`. These do not wait for room, since they make it.
-    pub fn accepts(&self, deletes: bool) -> bool {
-        !self.data.is_behind() && (self.room != Room::Awaited || deletes)
-    }
-
-    /// Whether new commands may write: the memtables accept writes, and the log has capacity for a turn.
-    pub fn admits_writes(&self) -> bool {
-        self.admits(false)
-    }
-
-    pub fn admits(&self, deletes: bool) -> bool {
-        self.accepts(deletes) && self.log_admits()
-    }
-
-    /// Whether a command must wait because it may add data to a table that is at its ceiling.
-    #[inline]
-    pub(crate) fn holds_back(&self, call: &Call<'_>) -> bool {
-        let tables = &self.data.bounded_tables;
-        tables.has_waiting()
-            && call.command.spec.has(flag::DENYOOM)
-            && call.key_names().iter().any(|(table, _)| tables.waits(*table))
-    }
-
-    /// Whether the log has capacity for a turn. On a full disk less is enough, because only deletions are accepted.
-    pub fn log_admits(&self) -> bool {
-        self.log.has_capacity() || self.log_full && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS)
-    }
-
-    /// Whether a primary's records may be applied whose commit record is logged here. They never wait for disk space,
-    /// since readers and a promotion wait for them. If the space that was prepared is gone, they stay in the log's buffer.
-    pub(crate) fn takes_committed(&self) -> bool {
-        (self.accepts(true) || self.lacks_flush_space)
-            && (self.log.has_capacity() || self.log_full && !self.is_relocating)
-    }
-
-    /// On a full disk: whether the log has capacity for this many bytes, and for deletions after them.
-    pub fn has_space_beside_deletions(&self, bytes: u64) -> bool {
-        self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
-    }
-
-    /// Whether the disk has no space for the next log segment or for RocksDB's files. Writes are then refused rather
-    /// than delayed, since the wait could be endless. Writes that free space are still accepted.
-    pub fn is_full(&self) -> bool {
-        self.lacks_flush_space
-            || self.room == Room::Lacking
-            || (self.log_full && !self.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1))
-    }
-
-    pub fn accepted_writes(&self) -> AcceptedWrites {
-        if !self.is_full() {
-            AcceptedWrites::Everything
-        } else if !self.data.is_behind() && self.log.has_capacity_for_part(SPACE_FOR_DELETIONS) {
-            AcceptedWrites::Deletions
-        } else {
-            AcceptedWrites::Nothing
-        }
-    }
-
-    /// Whether the disk has no space for these effects. `little` means that the command adds little or no data.
-    pub fn refuses(&self, effects: &[Effect], little: bool) -> bool {
-        let is_short = || self.log_full && !self.log.has_capacity_for_part(SPACE_FOR_SMALL_WRITES);
-        !effects.is_empty()
-            && (self.accepted_writes().refuses(little)
-                || is_short() && !effects.iter().all(|effect| effect.change.deletes()))
     }
 
     /// Whether the disk has no space for new SST files. Writes then stay in memory.
@@ -451,13 +352,14 @@ impl Shard {
         let EndedBatch { ref effects, origin, lsn, now_ms, .. } = ended;
         let logged = self.log_effects(effects, origin, now_ms);
         assert_eq!(logged, lsn, "replies wait for the LSN that the batch has promised");
-        if knobs::are_on() {
-            invariants::check_batch(&self.body, &std::mem::take(&mut self.batch.written));
-        }
         let logged = ended.effects.len();
         let visible = ended.visible();
         self.data.note_unseen(logged - visible.len());
         self.data.show_all(visible, lsn.0, now_ms);
+        if knobs::are_on() {
+            invariants::check_batch(&self.body, &std::mem::take(&mut self.batch.written));
+            invariants::check_record(&self.data, &self.body, &ended.effects, lsn.0);
+        }
         self.batch.reuse(ended.effects);
     }
 
@@ -466,6 +368,9 @@ impl Shard {
     pub fn join(&mut self, effects: &[Effect], origin: Origin, now_ms: u64) -> Lsn {
         let lsn = self.log_effects(effects, origin, now_ms);
         self.data.show_all(effects, lsn.0, now_ms);
+        if knobs::are_on() {
+            invariants::check_record(&self.data, &self.body, effects, lsn.0);
+        }
         lsn
     }
 
@@ -633,7 +538,6 @@ impl Shard {
             touches.sort_unstable_by_key(|touch| (touch.table, touch.slot));
             touches.dedup_by_key(|touch| (touch.table, touch.slot));
         }
-        self.data.slots.check_written(touches.iter().map(|touch| (touch.table, touch.slot)));
         self.number(&mut touches);
         touches
     }

@@ -1,8 +1,10 @@
 //! ACL: users and what they may do. Users, rules and checks are defined in `haypile_commands::acl`.
 
-use super::{Sub, done, help, run_subcommand, shared, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::words::{fields, one_line, too_many};
+use super::{Sub, help, run_subcommand, shared, spec};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
+use haypile_base::audit::Subject;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
@@ -70,7 +72,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("getuser", |_, args| {
         Ok(users::now().named(args.get(2)).map_or(Reply::Nil, |user| described(user)).into())
     }),
-    ("help", |_, _| Ok(help("ACL", COMMANDS[0].spec.subcommands))),
+    ("help", help),
     ("list", |_, _| Ok(Reply::Array(users::now().lines().map(Reply::bulk).collect()).into())),
     ("load", load),
     ("log", show_log),
@@ -86,13 +88,8 @@ fn change_users(ctx: &Ctx<'_>, change: UserChange) -> Result<Answer, ClientError
         return Ok(shared::change(ctx, Change::Users(change)));
     }
     let reply = users::try_change(|users| change.apply(users))?;
-    Ok(Answer::AskAll(
-        CoreRequest::TakeUsers { by: ctx.session.id },
-        Box::new(|_, responses| match done(responses) {
-            Reply::Ok => reply,
-            failed => failed,
-        }),
-    ))
+    ctx.session.author().record(Subject::Users, &change.audited());
+    Ok(cores::confirmed(CoreRequest::TakeUsers { by: ctx.session.id }).on_cores(|_, _| reply))
 }
 
 fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -108,20 +105,11 @@ fn names(users: &Users) -> Reply {
     Reply::Array(users.iter().map(|user| Reply::bulk(user.name.clone())).collect())
 }
 
-/// Redis's error where there are more arguments than a subcommand takes.
-fn too_many(args: &Args<'_>) -> ClientError {
-    let given = String::from_utf8_lossy(args.get(1)).into_owned();
-    ClientError::new(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{given}'. Try ACL HELP."
-    ))
-}
-
 fn cat(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let names = match args.len() {
         2 => commands::CATEGORIES.into_iter().map(|name| Reply::text(&name[1..])).collect(),
         3 => {
-            let shown = || String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
-            let unknown = || ClientError::new(format!("ERR Unknown category '{}'", shown()));
+            let unknown = || ClientError::new(format!("ERR Unknown category '{}'", one_line(args.get(2))));
             let category = commands::category(args.get(2)).ok_or_else(unknown)?;
             let all = commands::all().iter().filter(|command| command.categories & category != 0);
             all.map(|command| Reply::text(&command.name)).collect()
@@ -132,7 +120,7 @@ fn cat(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn dry_run(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let shown = |at| String::from_utf8_lossy(args.get(at)).replace(['\r', '\n'], " ");
+    let shown = |at| one_line(args.get(at));
     let users = users::now();
     let user = users.named(args.get(2));
     let user = user.ok_or_else(|| ClientError::new(format!("ERR User '{}' not found", shown(2))))?;
@@ -174,24 +162,21 @@ fn described(user: &User) -> Reply {
     let flags = user.flags().into_iter().map(Reply::text).collect();
     let passwords = user.passwords.iter().map(|password| Reply::bulk(password.to_string())).collect();
     let (root, others) = user.selectors.split_first().expect("there is always one");
-    let mut facts =
-        vec![(Reply::text("flags"), Reply::Set(flags)), (Reply::text("passwords"), Reply::Array(passwords))];
+    let mut facts = vec![("flags", Reply::Set(flags)), ("passwords", Reply::Array(passwords))];
     facts.extend(selector(root));
-    let others = others.iter().map(|other| Reply::Map(selector(other))).collect();
-    facts.push((Reply::text("selectors"), Reply::Array(others)));
-    Reply::Map(facts)
+    let others = others.iter().map(|other| fields(selector(other))).collect();
+    facts.push(("selectors", Reply::Array(others)));
+    fields(facts)
 }
 
-fn selector(selector: &Selector) -> Vec<(Reply, Reply)> {
+fn selector(selector: &Selector) -> Vec<(&'static str, Reply)> {
     let mut facts = vec![
-        (Reply::text("commands"), Reply::bulk(selector.describe_commands())),
-        (Reply::text("keys"), Reply::bulk(selector.describe_keys())),
-        (Reply::text("channels"), Reply::bulk(selector.describe_channels())),
+        ("commands", Reply::bulk(selector.describe_commands())),
+        ("keys", Reply::bulk(selector.describe_keys())),
+        ("channels", Reply::bulk(selector.describe_channels())),
     ];
     // Clients of Redis do not know this field of Valkey's.
-    facts.extend(
-        selector.databases.iter().map(|only| (Reply::text("databases"), Reply::bulk(only.describe()))),
-    );
+    facts.extend(selector.databases.iter().map(|only| ("databases", Reply::bulk(only.describe()))));
     facts
 }
 
@@ -212,7 +197,7 @@ fn show_log(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 fn logged(entry: Entry, now_ms: u64) -> Reply {
     let Entry { id, count, created_ms, last } = entry;
-    let facts = [
+    fields([
         ("count", Reply::count(count)),
         ("reason", Reply::text(last.reason.word())),
         ("context", Reply::text(last.context)),
@@ -223,8 +208,7 @@ fn logged(entry: Entry, now_ms: u64) -> Reply {
         ("entry-id", Reply::count(id)),
         ("timestamp-created", Reply::count(created_ms)),
         ("timestamp-last-updated", Reply::count(last.at_ms)),
-    ];
-    Reply::Map(facts.into_iter().map(|(name, fact)| (Reply::text(name), fact)).collect())
+    ])
 }
 
 const NO_FILE: ClientError = ClientError::fixed(

@@ -3,11 +3,12 @@
 //! LIST and KILL are requests to every core; `conn` selects the connections there with `filter_matches`.
 
 use super::replication::replication_request;
-use super::{Sub, done, extract_all, extract_one, help, ok_or_error, run_subcommand, spec};
+use super::words::{one_line, too_many};
+use super::{Sub, help, run_subcommand, spec, tell_all};
 use super::{client_filter, tracking};
 pub use crate::request::client_line::{Extras, client_line, filter_matches};
 use crate::request::session::ReplyMode;
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -20,7 +21,6 @@ use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::options::integer_timeout_ms;
 use haypile_engine::scheduler::messages::{ClientFilter, CoreRequest, CoreResponse, ReplicationRequest};
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 const OWN: u32 = NOSCRIPT | LOADING | STALE;
 const OTHERS: u32 = OWN | ADMIN;
@@ -50,7 +50,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
         ],
         ..spec(Connection, "client", -2, 0, "2.4.0", "Depends on subcommand.", "Commands about connections")
     },
-    run: client,
+    run: |ctx, args| run_subcommand(SUBS, ctx, args),
 }];
 
 pub(super) const SUBS: &[Sub] = &[
@@ -71,19 +71,11 @@ pub(super) const SUBS: &[Sub] = &[
     ("caching", tracking::caching),
     ("getredir", tracking::getredir),
     ("trackinginfo", tracking::trackinginfo),
-    ("help", print_help),
+    ("help", help),
 ];
 
 /// Longest name a connection keeps; Redis has no bound of its own.
 const NAME_MAX_BYTES: usize = 4096;
-
-fn client(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    run_subcommand(SUBS, ctx, args)
-}
-
-fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(help("CLIENT", COMMANDS[0].spec.subcommands))
-}
 
 fn id(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Int(ctx.session.id as i64).into())
@@ -120,7 +112,7 @@ fn is_plain(name: &[u8]) -> bool {
 }
 
 fn setinfo(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let option = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
+    let option = one_line(args.get(2));
     let field = if args.is(2, "lib-name") {
         &mut ctx.session.lib_name
     } else if args.is(2, "lib-ver") {
@@ -147,10 +139,8 @@ fn list(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     } else {
         filter = client_filter::parse(ctx, args, None)?;
     }
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        ok_or_error(extract_all(responses, lines).map(|parts| verbatim(sorted(&parts.concat(), order))))
-    };
-    Ok(Answer::AskAll(CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
+    Ok(cores::client_list(filter)
+        .on_cores(move |_, parts| Reply::Verbatim(sorted(&parts.concat(), order).into())))
 }
 
 /// Sorts the lines as Pika's `ORDER BY` does: the highest address, or the connection that has been idle
@@ -166,22 +156,10 @@ fn sorted(lines: &str, field: &str) -> String {
     lines.concat()
 }
 
-fn lines(response: CoreResponse) -> Option<String> {
-    match response {
-        CoreResponse::Clients(lines) => Some(lines),
-        _ => None,
-    }
-}
-
-fn verbatim(text: String) -> Reply {
-    Reply::Verbatim(text.into())
-}
-
 /// A request to the connection's own core, like CLIENT LIST, because only the event loop knows the buffers.
 fn info(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let filter = ClientFilter { ids: vec![ctx.session.id], ..ClientFilter::default() };
-    let fold = |_: &mut Ctx<'_>, responses| ok_or_error(extract_one(responses, lines).map(verbatim));
-    Ok(Answer::AskOne(ctx.node.core, CoreRequest::ClientList(Arc::new(filter)), Box::new(fold)))
+    Ok(cores::client_list(filter).on_core(ctx.node.core, |_, line| Reply::Verbatim(line.into())))
 }
 
 /// The old form takes one address, or Pika's `all`, and answers OK or an error; the new one takes filters and
@@ -232,25 +210,13 @@ fn unblock(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let client = number::parse_i64(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
     // No connection has a negative number.
     let client = u64::try_from(client).unwrap_or(0);
-    Ok(count_hit(CoreRequest::ClientUnblock { client, error }, |count| Reply::Int(count as i64)))
+    Ok(cores::client_unblock(client, error).on_cores(|_, counts| Reply::count(counts.iter().sum())))
 }
 
 /// Asks all cores to close the selected connections. The caller's own connection still gets the reply; `conn`
 /// sees to that.
 fn kill_all(ctx: &Ctx<'_>, filter: ClientFilter, reply: fn(u64) -> Reply) -> Answer {
-    count_hit(CoreRequest::ClientKill { filter: Arc::new(filter), by: ctx.session.id }, reply)
-}
-
-/// Asks all cores, and makes the reply of the number of connections affected.
-fn count_hit(request: CoreRequest, reply: fn(u64) -> Reply) -> Answer {
-    let killed = |response| match response {
-        CoreResponse::Killed(count) => Some(count),
-        _ => None,
-    };
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        ok_or_error(extract_all(responses, killed).map(|counts| reply(counts.into_iter().sum())))
-    };
-    Answer::AskAll(request, Box::new(fold))
+    cores::client_kill(filter, ctx.session.id).on_cores(move |_, counts| reply(counts.iter().sum()))
 }
 
 fn reply(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -274,12 +240,7 @@ fn pause(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         4 if args.is(3, "ALL") => false,
         4 if args.is(3, "WRITE") => true,
         4 => return Err(ClientError::fixed("ERR CLIENT PAUSE mode must be WRITE or ALL")),
-        _ => {
-            let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
-            return Err(ClientError::new(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{given}'. Try CLIENT HELP."
-            )));
-        }
+        _ => return Err(too_many(args)),
     };
     let timeout_ms = integer_timeout_ms(args.get(2))?;
     let until_ms = ctx.now_ms.saturating_add(timeout_ms);
@@ -312,8 +273,7 @@ fn when_writes_have_ended(ctx: &Ctx<'_>, began_ms: u64, was_quiet: bool) -> Answ
 
 /// Sent as a pause that ended in the past.
 fn unpause(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let request = CoreRequest::ClientPause { until_ms: 0, writes_only: false };
-    Ok(Answer::AskAll(request, Box::new(|_, responses| done(responses))))
+    Ok(tell_all(CoreRequest::ClientPause { until_ms: 0, writes_only: false }))
 }
 
 fn no_evict(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

@@ -7,11 +7,10 @@
 mod members;
 mod view;
 
-use super::keys::names;
-use super::server::count;
-use super::{Sub, extract_one, help, is_cluster, ok_or_error, run_subcommand, spec};
+use super::words::{fields, one_line};
+use super::{Sub, help, is_cluster, run_subcommand, spec};
 use crate::request::node::Node;
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -82,11 +81,11 @@ pub const COMMANDS: &[FrontCommand] = &[
             "O(1)",
             "Allows reads from replicas",
         ),
-        run: readonly,
+        run: |ctx, _| set_readonly(ctx, true),
     },
     FrontCommand {
         spec: spec(Cluster, "readwrite", 1, LOADING | STALE | FAST, "3.0.0", "O(1)", "Ends READONLY"),
-        run: readwrite,
+        run: |ctx, _| set_readonly(ctx, false),
     },
     FrontCommand {
         spec: spec(Cluster, "asking", 1, FAST, "3.0.0", "O(1)", "Announces a command for a slot that moves"),
@@ -119,7 +118,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("replicas", replicas),
     ("slaves", replicas),
     ("links", links),
-    ("help", print_help),
+    ("help", help),
 ];
 
 const DISABLED: ClientError = ClientError::fixed("ERR This instance has cluster support disabled");
@@ -158,10 +157,6 @@ fn describe_once_known(ctx: &mut Ctx<'_>, describe: Describe, until_ms: u64) -> 
             Ok(Answer::AskAtTick(CoreRequest::KeyEstimates, Box::new(again)))
         }
     }
-}
-
-fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(help("CLUSTER", COMMANDS[0].spec.subcommands))
 }
 
 /// Where the client can reach the cores of this node: at the announced address, or without one, where it has reached
@@ -219,18 +214,14 @@ fn shards(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
             ("replication-offset", Reply::Int(0)),
             ("health", Reply::text(if member.answers { "online" } else { "fail" })),
         ];
-        let node = first.into_iter().chain(tls_port).chain(rest);
-        Reply::Map(node.map(|(name, value)| (Reply::text(name), value)).collect())
+        fields(first.into_iter().chain(tls_port).chain(rest))
     };
     let entry = |(at, master): (usize, &Member)| {
         let bounds = master.ranges.iter().flat_map(|(first, last)| [first.0, last.0]);
         let slots = bounds.map(|slot| Reply::Int(i64::from(slot))).collect();
         let replicas = members.iter().filter(|member| member.master == Some(at));
         let nodes = std::iter::once(master).chain(replicas).map(shown).collect();
-        Reply::Map(vec![
-            (Reply::text("slots"), Reply::Array(slots)),
-            (Reply::text("nodes"), Reply::Array(nodes)),
-        ])
+        fields([("slots", Reply::Array(slots)), ("nodes", Reply::Array(nodes))])
     };
     let masters = members.iter().enumerate().filter(|(_, member)| !member.is_replica);
     Ok(Reply::Array(masters.map(entry).collect()).into())
@@ -267,7 +258,7 @@ fn line(ctx: &Ctx<'_>, members: &[Member], member: &Member) -> String {
 fn replicas(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let (members, id) = (topology(ctx).members, args.get(2));
     let Some(at) = members.iter().position(|member| member.id.as_bytes() == id) else {
-        let id = String::from_utf8_lossy(&id[..id.len().min(128)]).replace(['\r', '\n'], " ");
+        let id = one_line(&id[..id.len().min(128)]);
         return Err(ClientError::new(format!("ERR Unknown node {id}")));
     };
     if members[at].is_replica {
@@ -288,7 +279,7 @@ fn info(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
     };
     let state = if served == u32::from(all) && all > 0 { "ok" } else { "fail" };
     let (epoch, own_epoch) = (ctx.node.epochs().0, myself(&members).map_or(0, |own| own.epoch));
-    let fields = [
+    let lines = [
         ("cluster_state", state.to_string()),
         ("cluster_slots_assigned", assigned.to_string()),
         ("cluster_slots_ok", served.to_string()),
@@ -302,7 +293,7 @@ fn info(ctx: &mut Ctx<'_>) -> Result<Answer, ClientError> {
         ("cluster_stats_messages_received", "0".into()),
         ("total_cluster_links_buffer_limit_exceeded", "0".into()),
     ];
-    let text: String = fields.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect();
+    let text: String = lines.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect();
     Ok(Reply::Verbatim(text.into()).into())
 }
 
@@ -317,11 +308,8 @@ fn countkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientE
     if is_of_another_master(ctx, slot) {
         return Ok(Reply::Int(0).into());
     }
-    let fold = |_: &mut Ctx<'_>, responses| {
-        ok_or_error(extract_one(responses, count).map(|count| Reply::Int(count as i64)))
-    };
-    let request = CoreRequest::CountKeysInSlot { table: ctx.session.table, slot };
-    Ok(Answer::AskOne(owner(ctx.node, slot), request, Box::new(fold)))
+    let request = cores::count_keys_in_slot(ctx.session.table, slot);
+    Ok(request.on_core(owner(ctx.node, slot), |_, count| Reply::count(count)))
 }
 
 fn getkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -333,13 +321,8 @@ fn getkeysinslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
     if is_of_another_master(ctx, slot) {
         return Ok(Reply::Array(Vec::new()).into());
     }
-    let fold = |_: &mut Ctx<'_>, responses| ok_or_error(extract_one(responses, names).map(Reply::bulks));
-    let request = CoreRequest::KeysInSlot {
-        table: ctx.session.table,
-        slot,
-        count: count.min(limits::KEYS_IN_SLOT_MAX),
-    };
-    Ok(Answer::AskOne(owner(ctx.node, slot), request, Box::new(fold)))
+    let request = cores::keys_in_slot(ctx.session.table, slot, count.min(limits::KEYS_IN_SLOT_MAX));
+    Ok(request.on_core(owner(ctx.node, slot), |_, names| Reply::bulks(names)))
 }
 
 /// The slot with this number, if the selected table has so many.
@@ -379,15 +362,9 @@ fn links(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     Ok(Reply::Array(Vec::new()).into())
 }
 
-fn readonly(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
+fn set_readonly(ctx: &mut Ctx<'_>, readonly: bool) -> Result<Answer, ClientError> {
     enabled(ctx)?;
-    ctx.session.readonly = true;
-    Ok(Reply::Ok.into())
-}
-
-fn readwrite(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    enabled(ctx)?;
-    ctx.session.readonly = false;
+    ctx.session.readonly = readonly;
     Ok(Reply::Ok.into())
 }
 

@@ -4,12 +4,13 @@
 
 use super::connection::{database, log_in};
 use super::replication::replication_request;
-use super::{extract_all, extract_one, ok_or_error, spec};
-use crate::request::{Answer, Ctx, FrontCommand, FrontHandler, acl_log};
+use super::spec;
+use super::words::{integer, one_line, tcp_port};
+use crate::request::{Answer, Ctx, FrontCommand, FrontHandler, acl_log, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
-use haypile_base::resp::args::{Args, Span};
+use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
@@ -22,11 +23,11 @@ use haypile_commands::command::flag::{
     READONLY, STALE, WRITE,
 };
 use haypile_commands::command::options::ScanOptions;
+use haypile_commands::program::OwnArgs;
 use haypile_engine::routing::placement::Run;
 use haypile_engine::scheduler::messages::{
-    CodisRequest, CoreRequest, CoreResponse, KeyMove, KeysToMove, ReplicationRequest, ScanRequest,
+    CodisRequest, KeyMove, KeysToMove, ReplicationRequest, ScanRequest,
 };
-use std::sync::Arc;
 use std::time::Duration;
 
 const SLOTS: u16 = 1024;
@@ -225,8 +226,7 @@ fn has_slots(ctx: &Ctx<'_>, table: TableId) -> Result<(), ClientError> {
 }
 
 fn int(arg: &[u8]) -> Result<i64, ClientError> {
-    let number = parse_i64(arg).filter(|number| i32::try_from(*number).is_ok());
-    number.ok_or(ClientError::NOT_INTEGER)
+    integer::<i32>(arg).map(i64::from).ok_or(ClientError::NOT_INTEGER)
 }
 
 fn slot(ctx: &Ctx<'_>, arg: &[u8]) -> Result<Slot, ClientError> {
@@ -252,21 +252,13 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if end <= i64::from(from.0) {
         return Ok(Reply::Array(Vec::new()).into());
     }
-    let fold = |_: &mut Ctx<'_>, responses| {
-        let sizes = extract_all(responses, |response| match response {
-            CoreResponse::SlotSizes(sizes) => Some(sizes),
-            _ => None,
-        });
-        ok_or_error(sizes.map(|sizes| {
-            let mut sizes = sizes.concat();
-            sizes.sort_unstable();
-            let shown = |(slot, keys): (Slot, u64)| {
-                Reply::Array(vec![Reply::Int(i64::from(slot.0)), Reply::count(keys)])
-            };
-            Reply::Array(sizes.into_iter().map(shown).collect())
-        }))
-    };
-    Ok(Answer::AskAll(CoreRequest::SlotSizes { table, from, last: Slot(end as u16 - 1) }, Box::new(fold)))
+    Ok(cores::slot_sizes(table, from, Slot(end as u16 - 1)).on_cores(|_, sizes| {
+        let mut sizes = sizes.concat();
+        sizes.sort_unstable();
+        let shown =
+            |(slot, keys): (Slot, u64)| Reply::Array(vec![Reply::Int(i64::from(slot.0)), Reply::count(keys)]);
+        Reply::Array(sizes.into_iter().map(shown).collect())
+    }))
 }
 
 fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -291,17 +283,10 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         count: count.min(limits::SCAN_COUNT_MAX) as usize,
         found: Vec::new(),
     };
-    let fold = |_: &mut Ctx<'_>, responses| {
-        let piece = |response| match response {
-            CoreResponse::Scanned { keys, next } => Some((keys, next)),
-            _ => None,
-        };
-        ok_or_error(extract_one(responses, piece).map(|(keys, next)| {
-            let position = next.map_or(0, |(_, position)| u64::from(position));
-            Reply::scanned(position, keys.into_iter().map(Reply::bulk).collect())
-        }))
-    };
-    Ok(Answer::AskOne(ctx.node.map.owner(shard), CoreRequest::Scan(Arc::new(request)), Box::new(fold)))
+    Ok(cores::scan(request).on_core(ctx.node.map.owner(shard), |_, (keys, next)| {
+        let position = next.map_or(0, |(_, position)| u64::from(position));
+        Reply::scanned(position, keys.into_iter().map(Reply::bulk).collect())
+    }))
 }
 
 fn check(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
@@ -346,23 +331,19 @@ fn at_once(
         return Err(ClientError::new(format!("ERR invalid timeout = {timeout}")));
     }
     let timeout = Duration::from_millis(if timeout == 0 { 100 } else { timeout as u64 });
-    let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
+    let to = target(args)?;
     let (bulks_max, bytes_max) = (limits::CODIS_BULKS, limits::CODIS_BYTES);
     let may_log_in = may_log_in(ctx);
     Ok(KeyMove { to, may_log_in, what, with_tags, waits: true, timeout, bulks_max, bytes_max })
 }
 
-fn shown(arg: &[u8]) -> String {
-    String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
-}
-
-fn port(arg: &[u8]) -> Result<u16, ClientError> {
-    let port = parse_i64(arg).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
-    port.ok_or_else(|| invalid("port", arg))
+fn target(args: &Args<'_>) -> Result<Peer, ClientError> {
+    let port = tcp_port(args.get(2)).ok_or_else(|| invalid("port", args.get(2)))?;
+    Ok(Peer { host: one_line(args.get(1)), port })
 }
 
 fn invalid(what: &str, arg: &[u8]) -> ClientError {
-    ClientError::new(format!("ERR invalid value of {what} ({})", shown(arg)))
+    ClientError::new(format!("ERR invalid value of {what} ({})", one_line(arg)))
 }
 
 /// The names of keys, from argument `from` on.
@@ -388,10 +369,11 @@ fn of_slot(ctx: &mut Ctx<'_>, args: &Args<'_>, with_tags: bool) -> Result<Answer
 
 /// A number that is not negative; 0 stands for `usual`.
 fn setting(args: &Args<'_>, at: usize, what: &str, usual: usize) -> Result<usize, ClientError> {
-    let number = parse_i64(args.get(at)).filter(|number| i32::try_from(*number).is_ok());
-    let number =
-        number.and_then(|number| usize::try_from(number).ok()).ok_or_else(|| invalid(what, args.get(at)))?;
-    Ok(if number == 0 { usual } else { number })
+    match integer::<i32>(args.get(at)) {
+        Some(0) => Ok(usual),
+        Some(number @ 1..) => Ok(number as usize),
+        _ => Err(invalid(what, args.get(at))),
+    }
 }
 
 /// `host port timeout maxbulks maxbytes`, then keys, or a slot and a number of keys.
@@ -401,14 +383,14 @@ fn in_parts(
     with_tags: bool,
     by_key: bool,
 ) -> Result<Answer, ClientError> {
-    let to = Peer { host: shown(args.get(1)), port: port(args.get(2))? };
+    let to = target(args)?;
     let timeout = Duration::from_millis(setting(args, 3, "timeout", 30_000)? as u64);
     let bulks_max = setting(args, 4, "maxbulks", limits::CODIS_BULKS)?.min(limits::CODIS_BULKS_MAX);
     let bytes_max = setting(args, 5, "maxbytes", limits::CODIS_BYTES)?.min(limits::CODIS_BYTES_MAX);
     let what = if by_key {
         KeysToMove::Keys(names(args, 6)?)
     } else {
-        let number = parse_i64(args.get(6)).and_then(|slot| u16::try_from(slot).ok());
+        let number = integer::<u16>(args.get(6));
         let slot = number.filter(|slot| *slot < SLOTS).ok_or_else(|| invalid("slot", args.get(6)))?;
         KeysToMove::Slot { slot: Slot(slot), count: setting(args, 7, "numkeys", 100)? }
     };
@@ -445,15 +427,14 @@ fn auth(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     // Users may be allowed some databases only.
-    let bytes = [b"select", args.get(1)].concat();
-    let spans = [Span { start: 0, len: 6 }, Span { start: 6, len: args.get(1).len() as u32 }];
-    let select = Args::new(&bytes, &spans);
+    let select = OwnArgs::of_words([b"select", args.get(1)].into_iter());
+    let select = select.args();
     if let Err(why) = ctx.session.user.check(&select) {
         acl_log::note_meant(ctx, &why, &select);
         return Ok(acknowledged(Err(why.error(&select).0.to_string())));
     }
     let table = parse_i64(args.get(1)).and_then(|number| database(ctx, number).ok());
-    let done = table.ok_or_else(|| format!("invalid DB index ({})", shown(args.get(1))));
+    let done = table.ok_or_else(|| format!("invalid DB index ({})", one_line(args.get(1))));
     Ok(acknowledged(done.map(|table| ctx.session.table = table)))
 }
 

@@ -1,11 +1,12 @@
 //! COMMAND: the table of commands in Redis's reply formats.
 
+use super::words::fields;
 use super::{Sub, docs, help, run_subcommand, spec, tips};
 use crate::admin::command_table::specs;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
-use haypile_base::resp::args::{Args, Span};
+use haypile_base::resp::args::Args;
 use haypile_base::resp::glob;
 use haypile_base::resp::reply::Reply;
 use haypile_commands::acl::{self, key_use};
@@ -52,7 +53,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("docs", describe),
     ("getkeys", getkeys),
     ("getkeysandflags", getkeysandflags),
-    ("help", print_help),
+    ("help", help),
 ];
 
 fn command(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -60,10 +61,6 @@ fn command(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         1 => Ok(Reply::Array(specs().into_iter().map(|spec| entry(&Named::top(spec))).collect()).into()),
         _ => run_subcommand(SUBS, ctx, args),
     }
-}
-
-fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(help("COMMAND", COMMANDS[0].spec.subcommands))
 }
 
 /// A command's `Spec` with its full name, such as `config|get`.
@@ -153,20 +150,20 @@ fn describe(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 fn described(named: &Named) -> (Reply, Reply) {
     let spec = named.spec;
     let mut facts = vec![
-        (Reply::text("summary"), Reply::text(spec.summary)),
-        (Reply::text("since"), Reply::text(spec.since)),
-        (Reply::text("group"), Reply::text(group(spec.group))),
-        (Reply::text("complexity"), Reply::text(spec.complexity)),
+        ("summary", Reply::text(spec.summary)),
+        ("since", Reply::text(spec.since)),
+        ("group", Reply::text(group(spec.group))),
+        ("complexity", Reply::text(spec.complexity)),
     ];
     let arguments = docs::arguments(&named.name);
     if !arguments.is_empty() {
-        facts.push((Reply::text("arguments"), Reply::Array(arguments)));
+        facts.push(("arguments", Reply::Array(arguments)));
     }
     if !spec.subcommands.is_empty() {
         let subcommands = named.subcommands().map(|sub| described(&sub)).collect();
-        facts.push((Reply::text("subcommands"), Reply::Map(subcommands)));
+        facts.push(("subcommands", Reply::Map(subcommands)));
     }
-    (Reply::text(&named.name), Reply::Map(facts))
+    (Reply::text(&named.name), fields(facts))
 }
 
 fn group(group: Group) -> &'static str {
@@ -280,15 +277,15 @@ fn key_specifications(named: &Named) -> Vec<Reply> {
 fn key_specification(key_use: &'static str, first: i64, last: i64, step: i64) -> Reply {
     // Relative to the first key, unless counted from the end.
     let last = if last < 0 { last } else { last - first };
-    let search = |kind: &str, fields: &[(&str, i64)]| {
-        let fields = fields.iter().map(|(name, value)| (Reply::text(name), Reply::Int(*value))).collect();
-        Reply::Map(vec![(Reply::text("type"), Reply::text(kind)), (Reply::text("spec"), Reply::Map(fields))])
+    let search = |kind: &str, numbers: &[(&str, i64)]| {
+        let numbers = numbers.iter().map(|(name, number)| (*name, Reply::Int(*number)));
+        fields([("type", Reply::text(kind)), ("spec", fields(numbers))])
     };
     let range = [("lastkey", last), ("keystep", step), ("limit", 0)];
-    Reply::Map(vec![
-        (Reply::text("flags"), words(key_use.split(' ').collect())),
-        (Reply::text("begin_search"), search("index", &[("index", first)])),
-        (Reply::text("find_keys"), search("range", &range)),
+    fields([
+        ("flags", words(key_use.split(' ').collect())),
+        ("begin_search", search("index", &[("index", first)])),
+        ("find_keys", search("range", &range)),
     ])
 }
 
@@ -306,16 +303,7 @@ fn getkeysandflags(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
 
 /// The keys of the command given to COMMAND GETKEYS, and what it does with them.
 fn keys_of_call(args: &Args<'_>) -> Result<Vec<(Bytes, &'static str)>, ClientError> {
-    let call = args.iter(2).collect::<Vec<_>>();
-    let bytes = call.concat();
-    let mut start = 0;
-    let span = |word: &&[u8]| {
-        let span = Span { start, len: word.len() as u32 };
-        start += span.len;
-        span
-    };
-    let spans: Vec<_> = call.iter().map(span).collect();
-    let call = Args::new(&bytes, &spans);
+    let call = args.part(2, args.len() - 2);
     let Named { name, spec } =
         Named::of_call(&call).ok_or(ClientError::fixed("ERR Invalid command specified"))?;
     if matches!(spec.keys, Keys::None) {

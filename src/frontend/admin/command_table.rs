@@ -83,6 +83,13 @@ impl CommandTable {
         spec.subcommands.iter().find(|sub| args.is(1, sub.name))
     }
 
+    /// Whether a command of this name may write, and has none of the flags `except`. An unknown one may.
+    pub(crate) fn may_write(&self, name: &str, except: u32) -> bool {
+        let writes = |spec: &Spec| spec.may_replicate() && !spec.has(except);
+        let spec = self.find(name.as_bytes()).map(|run| run.spec());
+        spec.is_none_or(|spec| writes(spec) || spec.subcommands.iter().any(writes))
+    }
+
     /// What a call names. `None` if there is no such command or subcommand.
     pub fn called(&self, args: &Args<'_>) -> Option<CommandNames> {
         let run = self.find_call(args)?;

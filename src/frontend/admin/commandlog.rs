@@ -1,12 +1,11 @@
 //! Valkey's COMMANDLOG: the slow log, and the logs of large requests and replies.
 
-use super::slowlog::{entry_count, entry_reply, newest};
-use super::{Sub, done, help, ok_or_error, run_subcommand, spec};
+use super::slowlog::{entry_count, entry_reply, len, newest};
+use super::{Sub, help, run_subcommand, spec, tell_all};
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
-use haypile_base::metrics::slow::{CommandLog, SlowEntry};
+use haypile_base::metrics::slow::CommandLog;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, STALE};
@@ -30,9 +29,9 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
 
 pub(super) const SUBS: &[Sub] = &[
     ("get", get),
-    ("len", len),
-    ("reset", reset),
-    ("help", |_, _| Ok(help("COMMANDLOG", COMMANDS[0].spec.subcommands))),
+    ("len", |ctx, args| Ok(len(ctx, log(args)?))),
+    ("reset", |_, args| Ok(tell_all(CoreRequest::ResetCommandLog(log(args)?)))),
+    ("help", help),
 ];
 
 fn log(args: &Args<'_>) -> Result<CommandLog, ClientError> {
@@ -46,21 +45,7 @@ fn log(args: &Args<'_>) -> Result<CommandLog, ClientError> {
     }
 }
 
-fn entries(ctx: &Ctx<'_>, log: CommandLog, count: usize, show: fn(&[SlowEntry]) -> Reply) -> Answer {
-    let count = count.min(ctx.node.config.command_log_max_len(log));
-    let fold = move |_: &mut Ctx<'_>, responses| ok_or_error(newest(responses, count).map(|all| show(&all)));
-    Answer::AskAll(CoreRequest::CommandLog { log, count }, Box::new(fold))
-}
-
 fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let count = entry_count(args.get(2))?;
-    Ok(entries(ctx, log(args)?, count, |all| Reply::Array(all.iter().map(entry_reply).collect())))
-}
-
-fn len(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(entries(ctx, log(args)?, usize::MAX, |all| Reply::count(all.len() as u64)))
-}
-
-fn reset(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(Answer::AskAll(CoreRequest::ResetCommandLog(log(args)?), Box::new(|_, responses| done(responses))))
+    Ok(newest(ctx, log(args)?, count, entry_reply))
 }

@@ -1,9 +1,10 @@
 //! CONFIG: reads and changes the configuration. The parameters are defined in `haypile_base::config`.
 
-use super::{Sub, done, help, run_subcommand, shared, spec};
+use super::{Sub, help, run_subcommand, shared, spec, tell_all};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, redact};
 use bytes::Bytes;
+use haypile_base::audit::{self, Subject};
 use haypile_base::config::{self, ChannelRights, UserLines};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -40,19 +41,11 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
         ],
         ..spec(Server, "config", -2, 0, "2.0.0", "Depends on subcommand.", "Commands about the configuration")
     },
-    run: config,
+    run: |ctx, args| run_subcommand(SUBS, ctx, args),
 }];
 
 pub(super) const SUBS: &[Sub] =
-    &[("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", print_help)];
-
-fn config(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    run_subcommand(SUBS, ctx, args)
-}
-
-fn print_help(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    Ok(help("CONFIG", COMMANDS[0].spec.subcommands))
-}
+    &[("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", help)];
 
 /// The configuration including what commands other than CONFIG SET change: this node's primary, and the
 /// users.
@@ -96,7 +89,7 @@ fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
                 let may_read = ctx.session.user.is_free && name != "etcd-password";
                 let is_hidden = !may_read && config::is_secret(name) && !value.is_empty();
                 let is_outdated =
-                    name == "requirepass" && shared::is_in_cluster(ctx) && !is_requirepass(&value);
+                    name == "requirepass" && shared::is_in_cluster(ctx) && !is_requirepass(value.as_bytes());
                 let value = match is_outdated {
                     true => users::now().requirepass().map_or("", |_| redact::HIDDEN).to_owned(),
                     false if is_hidden => redact::HIDDEN.to_owned(),
@@ -112,8 +105,8 @@ fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 /// Whether this is the node's `requirepass`. In a cluster, another node may have set one of which this node
 /// knows only the hash.
-fn is_requirepass(value: &str) -> bool {
-    users::now().requirepass().map_or(value.is_empty(), |hash| hash.is(&Hashed::of(value.as_bytes())))
+fn is_requirepass(value: &[u8]) -> bool {
+    users::now().requirepass().map_or(value.is_empty(), |hash| hash.is(&Hashed::of(value)))
 }
 
 fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -124,7 +117,9 @@ fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let pairs: Vec<_> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     if !shared::is_in_cluster(ctx) || !pairs.iter().any(|(name, _)| is_shared(name)) {
         change(ctx.node, &pairs)?;
-        return Ok(Answer::AskAll(CoreRequest::Configure, Box::new(|_, responses| done(responses))));
+        let node = ctx.node.map.own().map(|own| format!(" at {own}")).unwrap_or_default();
+        ctx.session.author().record(Subject::Parameters, &(audit::config_set(&pairs) + &node));
+        return Ok(tell_all(CoreRequest::Configure));
     }
     // Certificates may fail to load when the other nodes have taken their part already.
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_about_tls(name)) {
@@ -170,6 +165,26 @@ pub(crate) fn change(node: &Node, pairs: &[(&[u8], &[u8])]) -> Result<(), Client
     Ok(())
 }
 
+/// As `change`, for all the parameters that the cluster sets.
+pub(crate) fn take(node: &Node, values: &config::shared::Values) -> Result<(), ClientError> {
+    let mut newest = node.newest_config();
+    let mut next = config::Config::clone(&newest);
+    take_cluster_parameters(&mut next, values);
+    if next.appendfsync != newest.appendfsync {
+        config::unsynced::note(&next).map_err(|error| config::failed("appendfsync", &error.to_string()))?;
+    }
+    *newest = Arc::new(next);
+    Ok(())
+}
+
+/// Gives a configuration the cluster's parameters, and applies those that concern users.
+pub fn take_cluster_parameters(config: &mut config::Config, values: &config::shared::Values) {
+    for (parameter, why) in config::shared::take(config, values) {
+        tracing::warn!(parameter, why, "this node keeps its own value in place of the cluster's");
+    }
+    adopt(config, &["acl_pubsub_default"]);
+}
+
 fn is_about_tls(name: &[u8]) -> bool {
     name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"))
 }
@@ -192,14 +207,30 @@ fn adopt(config: &config::Config, named: &[&str]) {
 
 /// Blocks the core for the disk. Accepted, since it is one small file on an operator's request.
 fn rewrite(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    config::rewrite_file(&in_force(ctx.node), ctx.node.config_file.as_deref())?;
+    let mut config = in_force(ctx.node);
+    if shared::is_in_cluster(ctx) && !is_requirepass(config.requirepass.as_bytes()) {
+        take_cluster_password(config.to_mut());
+    }
+    config::rewrite_file(&config, ctx.node.config_file.as_deref())?;
     Ok(Reply::Ok.into())
+}
+
+/// Keeps a file from bringing back a password that another node has replaced. This node has got only the hash of the
+/// new one, which is saved with the default user unless the password is that of `masterauth`.
+fn take_cluster_password(config: &mut config::Config) {
+    let mut known = [config.masterauth.clone(), config::Password::default()].into_iter();
+    if let Some(password) = known.find(|password| is_requirepass(password.as_bytes())) {
+        config.requirepass = password;
+    } else if config.aclfile.is_empty() && !config.users.iter().any(|line| line.starts_with("default ")) {
+        let default = format!("default {}", String::from_utf8_lossy(&users::now().default_user().describe()));
+        config.users = UserLines::new(config.users.iter().map(String::from).chain([default]).collect());
+    }
 }
 
 fn resetstat(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     // The replication thread goes on counting.
     ctx.node.change_status(|status| status.reset_syncs());
-    Ok(Answer::AskAll(CoreRequest::ResetStats, Box::new(|_, responses| done(responses))))
+    Ok(tell_all(CoreRequest::ResetStats))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! written or when the socket closes.
 
 use super::transactions::forget_watched;
+use super::words::{fields, one_line};
 use super::{REDIS_VERSION, client, is_cluster, spec};
 use crate::request::{Answer, Ctx, FrontCommand, acl_log};
 use bytes::Bytes;
@@ -254,7 +255,7 @@ impl<'a> Wanted<'a> {
                 wanted.name = Some(args.get(at + 1));
                 at += 2;
             } else {
-                let option = String::from_utf8_lossy(args.get(at)).replace(['\r', '\n'], " ");
+                let option = one_line(args.get(at));
                 return Err(ClientError::new(format!("ERR Syntax error in HELLO option '{option}'")));
             }
         }
@@ -274,14 +275,14 @@ fn protocol(version: &[u8]) -> Result<Protocol, ClientError> {
 fn greeting(ctx: &Ctx<'_>) -> Reply {
     let mode = if is_cluster(ctx) { "cluster" } else { "standalone" };
     let role = if ctx.node.status().following.is_some() { "replica" } else { "master" };
-    Reply::Map(vec![
-        (Reply::text("server"), Reply::text("redis")),
-        (Reply::text("version"), Reply::text(REDIS_VERSION)),
-        (Reply::text("proto"), Reply::Int(ctx.session.protocol.number())),
-        (Reply::text("id"), Reply::Int(ctx.session.id as i64)),
-        (Reply::text("mode"), Reply::text(mode)),
-        (Reply::text("role"), Reply::text(role)),
-        (Reply::text("modules"), super::module::list()),
+    fields([
+        ("server", Reply::text("redis")),
+        ("version", Reply::text(REDIS_VERSION)),
+        ("proto", Reply::Int(ctx.session.protocol.number())),
+        ("id", Reply::Int(ctx.session.id as i64)),
+        ("mode", Reply::text(mode)),
+        ("role", Reply::text(role)),
+        ("modules", super::module::list()),
     ])
 }
 

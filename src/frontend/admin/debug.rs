@@ -1,11 +1,11 @@
 //! DEBUG: the few subcommands that test suites use and that are harmless. All others are refused.
 
-use super::{Sub, done, help, run_subcommand, spec};
+use super::words::integer;
+use super::{Sub, help, run_subcommand, spec, tell_all};
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
@@ -57,17 +57,17 @@ pub(super) const SUBS: &[Sub] = &[
     }),
     ("set-active-expire", set_active_expire),
     ("sleep", sleep),
-    ("help", |_, _| Ok(help("DEBUG", COMMANDS[0].spec.subcommands))),
+    ("help", help),
 ];
 
 fn set_active_expire(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let until_ms = match args.get(2) {
         b"1" => u64::MAX,
-        text => parse_i64(text).and_then(|ms| u64::try_from(ms).ok()).ok_or(ClientError::fixed(
+        text => integer(text).ok_or(ClientError::fixed(
             "ERR DEBUG SET-ACTIVE-EXPIRE takes 0, 1, or milliseconds since 1970 up to which keys are deleted",
         ))?,
     };
-    Ok(Answer::AskAll(CoreRequest::ExpireUntil(until_ms), Box::new(|_, responses| done(responses))))
+    Ok(tell_all(CoreRequest::ExpireUntil(until_ms)))
 }
 
 fn sleep(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

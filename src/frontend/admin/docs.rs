@@ -3,6 +3,7 @@
 //! Parses the lines of `syntax`; knows no command.
 
 use super::syntax::SYNTAX;
+use super::words::fields;
 use haypile_base::resp::reply::Reply;
 
 /// The syntax line of a command's arguments; empty if it has none.
@@ -70,26 +71,20 @@ impl Argument {
     }
 
     fn to_reply(&self) -> Reply {
-        let mut facts = vec![
-            (Reply::text("name"), Reply::text(&self.name)),
-            (Reply::text("type"), Reply::text(self.kind)),
-        ];
+        let mut facts = vec![("name", Reply::text(&self.name)), ("type", Reply::text(self.kind))];
         if let Some(token) = self.token {
-            facts.push((Reply::text("token"), Reply::text(token)));
+            facts.push(("token", Reply::text(token)));
         }
         let flags = [(self.optional, "optional"), (self.multiple, "multiple")];
         let flags: Vec<_> =
             flags.into_iter().filter(|(on, _)| *on).map(|(_, name)| Reply::Simple(name)).collect();
         if !flags.is_empty() {
-            facts.push((Reply::text("flags"), Reply::Set(flags)));
+            facts.push(("flags", Reply::Set(flags)));
         }
         if !self.parts.is_empty() {
-            facts.push((
-                Reply::text("arguments"),
-                Reply::Array(self.parts.iter().map(Argument::to_reply).collect()),
-            ));
+            facts.push(("arguments", Reply::Array(self.parts.iter().map(Argument::to_reply).collect())));
         }
-        Reply::Map(facts)
+        fields(facts)
     }
 }
 

@@ -9,21 +9,20 @@ mod figures;
 mod replication;
 mod sections;
 
-use super::{extract_all, ok_or_error, slowlog, spec};
-use crate::request::node::{KeyCount, Node};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::{request_stats, spec, summed};
+use crate::request::node::Node;
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use figures::{Figures, Tables};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::CoreStats;
 use haypile_base::metrics::commands::CommandStats;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::TableId;
+use haypile_base::util::locked;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{DANGEROUS, LOADING, STALE};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, TableKeys};
+use haypile_engine::scheduler::messages::TableKeys;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
     spec: spec(
@@ -44,10 +43,8 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     }
     let wanted = sections::wanted(args);
     if wanted.iter().any(|section| sections::NEED_COMMANDS.contains(section)) {
-        let fold = move |ctx: &mut Ctx<'_>, responses| {
-            request_figures(ctx, wanted, slowlog::command_stats(responses)?)
-        };
-        return Ok(Answer::AskThen(CoreRequest::Report, Box::new(fold)));
+        return Ok(cores::command_stats()
+            .then(|ctx, all| request_figures(ctx, wanted, summed(&all, CommandStats::add))));
     }
     request_figures(ctx, wanted, CommandStats::default())
 }
@@ -57,76 +54,33 @@ fn request_figures(
     wanted: Vec<&'static str>,
     commands: CommandStats,
 ) -> Result<Answer, ClientError> {
-    // Other nodes ask for this section alone to check this node's identity, so it must not wait for a core
-    // that is stuck on its disk.
-    if wanted == ["server"] {
-        return Ok(text(ctx, &[], &Tables::new(), &commands, &wanted).into());
+    if wanted.is_empty() {
+        return Ok(Reply::Verbatim(bytes::Bytes::new()).into());
     }
     if !wanted.contains(&"keyspace") {
-        return Ok(match wanted.is_empty() {
-            true => Reply::Verbatim(bytes::Bytes::new()).into(),
-            false => Answer::AskAll(
-                CoreRequest::Stats,
-                Box::new(move |ctx, responses| with_stats(ctx, responses, &commands, &wanted)),
-            ),
-        });
+        return Ok(with_stats(ctx, Tables::new(), commands, wanted));
     }
-    let needs_stats = wanted.len() > 1;
-    let fold = move |ctx: &mut Ctx<'_>, responses| {
-        let tables = merged(extract_all(responses, keyspace)?);
-        if !needs_stats {
-            let text = sections::keyspace(&tables, &lock(&ctx.node.key_count));
+    Ok(cores::keyspace().then(move |ctx, shares| {
+        let tables = merged(shares);
+        if wanted.len() == 1 {
+            let text = sections::keyspace(&tables, &locked(&ctx.node.key_count));
             return Ok(Reply::Verbatim(text.into()).into());
         }
-        let fold = move |ctx: &mut Ctx<'_>, responses| {
-            ok_or_error(
-                extract_all(responses, stats).map(|cores| text(ctx, &cores, &tables, &commands, &wanted)),
-            )
-        };
-        Ok(Answer::AskAll(CoreRequest::Stats, Box::new(fold)))
+        Ok(with_stats(ctx, tables, commands, wanted))
+    }))
+}
+
+fn with_stats(ctx: &Ctx<'_>, tables: Tables, commands: CommandStats, wanted: Vec<&'static str>) -> Answer {
+    // Other nodes ask for this section alone to check this node's identity, so it must not wait for a core
+    // that is stuck on its disk.
+    let needs_no_core = wanted == ["server"];
+    let text = move |ctx: &Ctx<'_>, total: &CoreStats, cores: &[CoreStats]| {
+        let (tables, commands, wanted) = (&tables, &commands, &wanted);
+        let counted = &locked(&ctx.node.key_count).clone();
+        let figures = Figures { node: ctx.node, total, cores, tables, counted, commands, wanted };
+        Reply::Verbatim(sections::text(&figures).into())
     };
-    Ok(Answer::AskThen(CoreRequest::Keyspace, Box::new(fold)))
-}
-
-fn with_stats(
-    ctx: &mut Ctx<'_>,
-    responses: Vec<CoreResponse>,
-    commands: &CommandStats,
-    wanted: &[&'static str],
-) -> Reply {
-    ok_or_error(
-        extract_all(responses, stats).map(|cores| text(ctx, &cores, &Tables::new(), commands, wanted)),
-    )
-}
-
-fn text(
-    ctx: &Ctx<'_>,
-    cores: &[CoreStats],
-    tables: &Tables,
-    commands: &CommandStats,
-    wanted: &[&'static str],
-) -> Reply {
-    let mut total = CoreStats::default();
-    for core in cores {
-        total.add(core);
-    }
-    let counted = &lock(&ctx.node.key_count).clone();
-    let figures = Figures { node: ctx.node, total: &total, cores, tables, counted, commands, wanted };
-    Reply::Verbatim(sections::text(&figures).into())
-}
-
-pub(super) fn stats(response: CoreResponse) -> Option<CoreStats> {
-    match response {
-        CoreResponse::Stats(stats) => Some(*stats),
-        _ => None,
-    }
-}
-
-fn keyspace(response: CoreResponse) -> Option<Vec<(TableId, TableKeys)>> {
-    match response {
-        CoreResponse::Keyspace(tables) => Some(tables),
-        _ => None,
-    }
+    if needs_no_core { text(ctx, &CoreStats::default(), &[]).into() } else { request_stats(text) }
 }
 
 /// Sums the cores' counts by table, or by table and type.
@@ -144,7 +98,7 @@ fn merged<K: Ord>(shares: Vec<Vec<(K, TableKeys)>>) -> BTreeMap<K, TableKeys> {
 /// `INFO keyspace 1`, as in Pika: answers with the last exact count and starts another one in the background,
 /// unless one is running. Pika can count some databases only (`INFO keyspace 1 db0`); here it is always all.
 fn count_keys(ctx: &mut Ctx<'_>) -> Answer {
-    let mut count = lock(&ctx.node.key_count);
+    let mut count = locked(&ctx.node.key_count);
     let tables = merged(vec![count.keys.iter().map(|((table, _), keys)| (*table, *keys)).collect()]);
     let reply = Reply::Verbatim(sections::keyspace(&tables, &count).into());
     if count.running {
@@ -152,29 +106,25 @@ fn count_keys(ctx: &mut Ctx<'_>) -> Answer {
     }
     count.running = true;
     (count.started_ms, count.started_monotonic_ms) = (ctx.now_ms, ctx.node.monotonic_ms);
-    Answer::Background(reply, CoreRequest::CountKeys, Box::new(keys_counted))
-}
-
-fn keys_counted(node: &mut Node, _: u64, responses: Vec<CoreResponse>) {
-    let mut count = lock(&node.key_count);
-    count.running = false;
-    // After a failure, which the core has logged, the last result stays.
-    let counted = |response| if let CoreResponse::CountedKeys(keys) = response { Some(keys) } else { None };
-    if let Ok(shares) = extract_all(responses, counted) {
-        count.duration_ms = Some(node.monotonic_ms.saturating_sub(count.started_monotonic_ms));
-        count.keys = merged(shares);
-    }
-}
-
-/// A panic cannot leave the count half changed, so poisoning is ignored.
-fn lock(count: &Mutex<KeyCount>) -> MutexGuard<'_, KeyCount> {
-    count.lock().unwrap_or_else(PoisonError::into_inner)
+    let (request, read) = cores::count_keys().into_parts();
+    let later = move |node: &mut Node, _, responses| {
+        let mut count = locked(&node.key_count);
+        count.running = false;
+        // After a failure, which the core has logged, the last result stays.
+        if let Ok(shares) = read(responses) {
+            count.duration_ms = Some(node.monotonic_ms.saturating_sub(count.started_monotonic_ms));
+            count.keys = merged(shares);
+        }
+    };
+    Answer::Background(reply, request, Box::new(later))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::Bench;
+    use haypile_base::slot::TableId;
+    use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
     use haypile_storage::store::row::Kind;
 
     fn respond(request: &CoreRequest) -> Vec<CoreResponse> {
@@ -222,9 +172,9 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let default = "Server Data Clients Memory Persistence Stats Replication CPU Modules Errorstats Cluster \
+        let default = "Server Data Clients Memory Persistence Stats Replication CPU Hotkeys Modules Errorstats Cluster \
                        Haypile Keyspace";
-        let all = "Server Data Clients Memory Persistence Stats Replication CPU Modules Commandstats Command_Exec_Count Errorstats Latencystats \
+        let all = "Server Data Clients Memory Persistence Stats Replication CPU Hotkeys Modules Commandstats Command_Exec_Count Errorstats Latencystats \
                    Cluster Haypile Keyspace";
         for (call, expected) in [
             ("INFO", default),
@@ -299,11 +249,14 @@ mod tests {
                      # Keys:db0 Strings_keys=12, expires=3, invalid_keys=4\r\n\
                      # Keys:db0 Zsets_keys=2, expires=0, invalid_keys=0\r\n";
         assert!(bench.run_with("INFO", respond).ends_with(found), "after Redis's lines");
-        let text = bench.run("INFO keyspace 1");
+        let Ok(Answer::Background(reply, _, later)) = bench.answer("INFO keyspace 1") else {
+            panic!("it counts again")
+        };
+        let text = haypile_base::resp::testing::show(&reply);
         assert_eq!(text, format!("txt:# Keyspace\r\ndb0:keys=14,expires=3,avg_ttl=0\r\n{found}"));
         assert!(bench.run("INFO keyspace 1").contains("In Processing"), "another one has begun");
-        keys_counted(&mut bench.node, bench.now_ms, vec![CoreResponse::Failed("disk".into())]);
-        let count = lock(&bench.node.key_count);
+        later(&mut bench.node, bench.now_ms, vec![CoreResponse::Failed("disk".into())]);
+        let count = locked(&bench.node.key_count);
         assert!(!count.running && count.keys.len() == 2, "the last result stays");
         assert!(sections::keyspace(&Tables::new(), &count).contains("# Duration: 3s\r\n"));
     }

@@ -1,8 +1,8 @@
 //! KEYS, SCAN and RANDOMKEY: commands about all keys of a table. The shards do the searching; this file
 //! handles cursors and the order in which shards are visited.
 
-use super::{asks_each_core, extract_all, extract_one, ok_or_error, request_about_all_keys, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::{asks_each_core, request_about_all_keys, spec};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::knobs::Knob;
@@ -15,7 +15,7 @@ use haypile_commands::command::Group::Generic;
 use haypile_commands::command::flag::{DANGEROUS, READONLY};
 use haypile_commands::command::options::{KeyScanOptions, ScanOptions};
 use haypile_engine::routing::topology::SlotMap;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, ScanRequest};
+use haypile_engine::scheduler::messages::ScanRequest;
 use haypile_engine::scheduler::scan::cursor::Position;
 use std::sync::Arc;
 
@@ -51,24 +51,11 @@ pub const COMMANDS: &[FrontCommand] = &[
 ];
 
 fn keys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let request = CoreRequest::Keys {
-        table: ctx.session.table,
-        map: ctx.node.map.clone(),
-        pattern: Bytes::copy_from_slice(args.get(1)),
-        limit_bytes: limits::KEYS_REPLY_MAX_BYTES / usize::from(ctx.node.cores),
-        client: Arc::downgrade(ctx.session.awaits_keys.get_or_insert_default()),
-    };
-    let fold = |_: &mut Ctx<'_>, responses| {
-        ok_or_error(extract_all(responses, names).map(|parts| Reply::bulks(parts.concat())))
-    };
-    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
-}
-
-pub(super) fn names(response: CoreResponse) -> Option<Vec<Bytes>> {
-    match response {
-        CoreResponse::Keys(keys) => Some(keys),
-        _ => None,
-    }
+    let pattern = Bytes::copy_from_slice(args.get(1));
+    let limit_bytes = limits::KEYS_REPLY_MAX_BYTES / usize::from(ctx.node.cores);
+    let client = Arc::downgrade(ctx.session.awaits_keys.get_or_insert_default());
+    let request = cores::keys(ctx.session.table, ctx.node.map.clone(), pattern, limit_bytes, client);
+    Ok(request_about_all_keys(ctx, request, |parts| Reply::bulks(parts.concat())))
 }
 
 /// A SCAN cursor: the slot in the low 16 bits, and above it 32 bits with which the shard finds the position
@@ -142,22 +129,15 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         found: Vec::new(),
     };
     let before = ctx.node.map.clone();
-    let fold = move |ctx: &mut Ctx<'_>, responses| {
-        let piece = |response| match response {
-            CoreResponse::Scanned { keys, next } => Some((keys, next)),
-            _ => None,
-        };
-        ok_or_error(extract_one(responses, piece).map(|(keys, stopped)| {
-            let next = stopped.map(|(slot, position)| Cursor { slot, position }).or(next);
-            if have_gone(ctx, &before, from.slot, next.map(|next| next.slot)) {
-                return Reply::scanned(from.again(), Vec::new());
-            }
-            let number = next.map_or(0, Cursor::number);
-            assert!(next.is_none() || number != 0, "0 would end the scan");
-            Reply::scanned(number, keys.into_iter().map(Reply::bulk).collect())
-        }))
-    };
-    Ok(Answer::AskOne(core, CoreRequest::Scan(Arc::new(request)), Box::new(fold)))
+    Ok(cores::scan(request).on_core(core, move |ctx, (keys, stopped)| {
+        let next = stopped.map(|(slot, position)| Cursor { slot, position }).or(next);
+        if have_gone(ctx, &before, from.slot, next.map(|next| next.slot)) {
+            return Reply::scanned(from.again(), Vec::new());
+        }
+        let number = next.map_or(0, Cursor::number);
+        assert!(next.is_none() || number != 0, "0 would end the scan");
+        Reply::scanned(number, keys.into_iter().map(Reply::bulk).collect())
+    }))
 }
 
 /// The number of slots of the selected table.
@@ -202,15 +182,8 @@ fn start_after(ctx: &Ctx<'_>, slot: Slot) -> Option<Cursor> {
 
 fn randomkey(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let seed = mixed(ctx.now_ms ^ mixed(ctx.session.id) ^ mixed(!ctx.session.commands));
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        let found = |response| match response {
-            CoreResponse::RandomKey(key, weight) => Some((key, weight)),
-            _ => None,
-        };
-        ok_or_error(extract_all(responses, found).map(|found| choose(found, mixed(seed))))
-    };
-    let request = CoreRequest::RandomKey { table: ctx.session.table, map: ctx.node.map.clone(), seed };
-    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
+    let request = cores::random_key(ctx.session.table, ctx.node.map.clone(), seed);
+    Ok(request_about_all_keys(ctx, request, move |found| choose(found, mixed(seed))))
 }
 
 /// Chooses one of the cores' keys, weighted by their numbers of keys. A core that returned a key has at least
@@ -246,6 +219,7 @@ mod tests {
     use haypile_base::slot::assignment::{Assignment, Peer};
     use haypile_base::slot::{CoreId, ShardId, TableId, set};
     use haypile_engine::routing::placement::Run;
+    use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 
     #[test]
     fn texts_are_those_of_redis() {

@@ -1,8 +1,8 @@
 //! LATENCY: distributions of command times, and events that took longer than the threshold.
 
-use super::slowlog::command_stats;
-use super::{Sub, extract_all, help, ok_or_error, run_subcommand, spec};
-use crate::request::{Answer, Ctx, Fold, FrontCommand};
+use super::words::one_line;
+use super::{Sub, help, run_subcommand, spec, summed};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::commands::{CommandStat, CommandStats, command_of};
 use haypile_base::metrics::latency::{Event, EventHistory, Events};
@@ -11,7 +11,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_engine::scheduler::messages::CoreRequest;
 use std::fmt::Write;
 
 const FLAGS: u32 = ADMIN | LOADING | STALE | NOSCRIPT;
@@ -39,21 +39,12 @@ pub(super) const SUBS: &[Sub] = &[
     ("history", history),
     ("latest", |_, _| Ok(request_events(|_, events| latest(events)))),
     ("reset", reset),
-    ("help", |_, _| Ok(help("LATENCY", COMMANDS[0].spec.subcommands))),
+    ("help", help),
 ];
 
 /// Asks every core for its events and makes the reply from all of them together.
 fn request_events(show: impl FnOnce(&mut Ctx<'_>, &Events) -> Reply + 'static) -> Answer {
-    let fold: Fold =
-        Box::new(move |ctx, responses| ok_or_error(merged(responses).map(|events| show(ctx, &events))));
-    Answer::AskAll(CoreRequest::Events, fold)
-}
-
-fn merged(responses: Vec<CoreResponse>) -> Result<Events, ClientError> {
-    let events = |response| if let CoreResponse::Events(events) = response { Some(events) } else { None };
-    let mut sum = Events::default();
-    extract_all(responses, events)?.iter().for_each(|core| sum.add(core));
-    Ok(sum)
+    cores::latency_events().on_cores(|ctx, all| show(ctx, &summed(&all, Events::add)))
 }
 
 fn named(args: &Args<'_>, at: usize) -> Option<Event> {
@@ -88,19 +79,15 @@ fn reset(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         2 => Event::ALL.to_vec(),
         count => (2..count).filter_map(|at| named(args, at)).collect(),
     };
-    let wanted = events.clone();
-    let then = move |_: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
-        let all = merged(responses)?;
-        let had = wanted.iter().filter(|event| !all.series(**event).samples.is_empty()).count();
-        let fold: Fold = Box::new(move |_, _| Reply::Int(had as i64));
-        Ok(Answer::AskAll(CoreRequest::ResetEvents(events), fold))
-    };
-    Ok(Answer::AskThen(CoreRequest::Events, Box::new(then)))
+    Ok(cores::latency_events().then(move |_, by_core| {
+        let all = summed(&by_core, Events::add);
+        let had = events.iter().filter(|event| !all.series(**event).samples.is_empty()).count();
+        Ok(cores::confirmed(CoreRequest::ResetEvents(events)).on_cores(move |_, _| Reply::Int(had as i64)))
+    }))
 }
 
 fn graph(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let given = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
-    let none = ClientError::new(format!("ERR No samples available for event '{given}'"));
+    let none = ClientError::new(format!("ERR No samples available for event '{}'", one_line(args.get(2))));
     let Some(event) = named(args, 2) else { return Err(none) };
     Ok(request_events(move |ctx, events| match events.series(event) {
         series if series.samples.is_empty() => Reply::Error(none),
@@ -210,19 +197,16 @@ fn interval(first_s: u64, last_s: u64, count: u64) -> String {
 fn histogram(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let named: Vec<String> =
         args.iter(2).map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).collect();
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        let shown = |stats: CommandStats| {
-            let sorted = stats.sorted();
-            // A command's name stands for all its subcommands.
-            let is_named = |name: &str| named.iter().any(|named| named == name || named == command_of(name));
-            let wanted = sorted
-                .into_iter()
-                .filter(|(name, stat)| stat.times.count() > 0 && (named.is_empty() || is_named(name)));
-            Reply::Map(wanted.map(|(name, stat)| (Reply::bulk(name), distribution(stat))).collect())
-        };
-        ok_or_error(command_stats(responses).map(shown))
-    };
-    Ok(Answer::AskAll(CoreRequest::Report, Box::new(fold)))
+    Ok(cores::command_stats().on_cores(move |_, by_core| {
+        let stats = summed(&by_core, CommandStats::add);
+        let sorted = stats.sorted();
+        // A command's name stands for all its subcommands.
+        let is_named = |name: &str| named.iter().any(|named| named == name || named == command_of(name));
+        let wanted = sorted
+            .into_iter()
+            .filter(|(name, stat)| stat.times.count() > 0 && (named.is_empty() || is_named(name)));
+        Reply::Map(wanted.map(|(name, stat)| (Reply::bulk(name), distribution(stat))).collect())
+    }))
 }
 
 /// A cumulative histogram at powers of two in microseconds, without buckets that add no calls.

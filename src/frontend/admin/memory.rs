@@ -1,9 +1,8 @@
 //! MEMORY: where the memory is. MEMORY USAGE is about a key, and is in `command/memory.rs` of
 //! `haypile-commands`.
 
-use super::info::stats;
-use super::{Sub, extract_all, help, ok_or_error, process, run_subcommand, spec};
-use crate::request::{Answer, Ctx, Fold, FrontCommand};
+use super::{Sub, help, process, request_stats, run_subcommand, spec};
+use crate::request::{Ctx, FrontCommand};
 use haypile_base::config::memory_bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits::MemoryBudget;
@@ -14,7 +13,6 @@ use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::memory::USAGE;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use std::fmt::Write;
 
 pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
@@ -31,24 +29,11 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
 }];
 
 pub(super) const SUBS: &[Sub] = &[
-    ("doctor", |_, _| Ok(request_stats(doctor))),
-    ("help", |_, _| Ok(help("MEMORY", COMMANDS[0].spec.subcommands))),
-    ("stats", |_, _| Ok(request_stats(figures))),
+    ("doctor", |_, _| Ok(request_stats(|ctx, total, _| doctor(ctx, total)))),
+    ("help", help),
+    ("stats", |_, _| Ok(request_stats(|ctx, total, _| figures(ctx, total)))),
     ("usage", |_: &mut Ctx<'_>, _: &Args<'_>| Err(ClientError::SYNTAX)),
 ];
-
-fn request_stats(show: fn(&Ctx<'_>, &CoreStats) -> Reply) -> Answer {
-    let fold = move |ctx: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
-        let cores = extract_all(responses, stats);
-        ok_or_error(cores.map(|cores| {
-            let mut total = CoreStats::default();
-            cores.iter().for_each(|core| total.add(core));
-            show(ctx, &total)
-        }))
-    };
-    let fold: Fold = Box::new(fold);
-    Answer::AskAll(CoreRequest::Stats, fold)
-}
 
 /// The lines of the memory budget whose use the cores count, bytes.
 fn used(total: &CoreStats) -> [(&'static str, u64); 4] {

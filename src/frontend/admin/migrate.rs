@@ -2,12 +2,12 @@
 
 use super::replication::replication_request;
 use super::spec;
+use super::words::integer;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits::MIGRATE_WAIT_MAX;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number::parse_i64;
 use haypile_base::slot::assignment::Peer;
 use haypile_commands::command::flag::{DANGEROUS, NO_MULTI, NOSCRIPT, PAUSABLE, WRITE};
 use haypile_commands::command::options::int;
@@ -72,7 +72,7 @@ fn migrate(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let Options { copy, replace, login, keys } = options(args)?;
     let timeout_ms = u64::try_from(int(args.get(5))?).ok().filter(|ms| *ms > 0).unwrap_or(TIMEOUT_DEFAULT_MS);
     // As in Redis, a wrong port is noticed when connecting fails.
-    let port = parse_i64(args.get(2)).and_then(|port| port.try_into().ok()).unwrap_or(0);
+    let port = integer(args.get(2)).unwrap_or(0);
     let own = |range: Range<usize>| range.map(|at| Bytes::copy_from_slice(args.get(at))).collect();
     let migration = Migration {
         table: ctx.session.table,

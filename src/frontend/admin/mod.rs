@@ -17,6 +17,7 @@ pub mod connection;
 pub mod debug;
 mod docs;
 pub mod failover;
+pub(crate) mod hot_keys;
 pub mod info;
 pub mod keys;
 pub mod latency;
@@ -40,15 +41,18 @@ mod syntax;
 mod tips;
 pub(crate) mod tracking;
 pub mod transactions;
+mod words;
 
+use crate::request::cores::{self, Request};
 use crate::request::multi_shard::own_slots;
 use crate::request::{Answer, Ctx, Fold, FrontCommand, FrontHandler};
 use haypile_base::error::ClientError;
+use haypile_base::metrics::CoreStats;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::SlotHash;
 use haypile_commands::command::{Group, Keys, Spec};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_engine::scheduler::messages::CoreRequest;
 
 /// The Redis version that is reported to clients, some of which choose commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";
@@ -71,6 +75,7 @@ pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
         cluster::COMMANDS,
         slowlog::COMMANDS,
         commandlog::COMMANDS,
+        hot_keys::COMMANDS,
         module::COMMANDS,
         migrate::COMMANDS,
         latency::COMMANDS,
@@ -110,24 +115,25 @@ fn run_subcommand(subs: &[Sub], ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<An
     match subs.iter().find(|(name, _)| args.is(1, name)) {
         Some((_, run)) => run(ctx, args),
         None => {
-            let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
-            let command = String::from_utf8_lossy(args.get(0)).to_ascii_uppercase();
+            let (command, given) =
+                (words::one_line(args.get(0)).to_ascii_uppercase(), words::one_line(args.get(1)));
             Err(ClientError::new(format!("ERR unknown subcommand '{given}'. Try {command} HELP.")))
         }
     }
 }
 
 /// The reply of a command's HELP, made of its subcommands' specs. Redis sends the lines as simple strings.
-fn help(command: &str, subs: &[Spec]) -> Answer {
-    let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let mut lines = vec![title];
-    for sub in subs {
+fn help(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    let command = all().find(|command| args.is(0, command.spec.name)).expect("it was found by its name");
+    let title = command.spec.name.to_ascii_uppercase();
+    let mut lines = vec![format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
+    for sub in command.spec.subcommands {
         let name = sub.name.to_ascii_uppercase();
-        let arguments = docs::syntax(&format!("{}|{}", command.to_ascii_lowercase(), sub.name));
+        let arguments = docs::syntax(&format!("{}|{}", command.spec.name, sub.name));
         lines.push(if arguments.is_empty() { name } else { format!("{name} {arguments}") });
         lines.push(format!("    {}.", sub.summary));
     }
-    Reply::Array(lines.into_iter().map(Reply::bulk).collect()).into()
+    Ok(Reply::Array(lines.into_iter().map(Reply::bulk).collect()).into())
 }
 
 fn is_cluster(ctx: &Ctx<'_>) -> bool {
@@ -150,9 +156,14 @@ fn request_about_keys(ctx: &Ctx<'_>, request: CoreRequest, fold: Fold) -> Answer
 }
 
 /// As `request_about_keys`, for a command about the keys of a whole cluster.
-fn request_about_all_keys(ctx: &Ctx<'_>, request: CoreRequest, fold: Fold) -> Answer {
-    let with_slots = with_slots(ctx);
-    request_about_keys(ctx, request, Box::new(move |ctx, responses| with_slots(fold(ctx, responses))))
+fn request_about_all_keys<T: 'static>(
+    ctx: &Ctx<'_>,
+    request: Request<T>,
+    reply: impl FnOnce(Vec<T>) -> Reply + 'static,
+) -> Answer {
+    let (with_slots, (request, read)) = (with_slots(ctx), request.into_parts());
+    let fold = move |_: &mut Ctx<'_>, responses| with_slots(read(responses).map_or_else(Reply::Error, reply));
+    request_about_keys(ctx, request, Box::new(fold))
 }
 
 /// Prefixes a reply with the slots for which this node answers now, if another node of the cluster merges the
@@ -168,43 +179,21 @@ fn with_slots(ctx: &Ctx<'_>) -> impl FnOnce(Reply) -> Reply + use<> {
     }
 }
 
-/// Extracts the cores' responses with `pick`. The first failure becomes the error.
-fn extract_all<T>(
-    responses: Vec<CoreResponse>,
-    mut pick: impl FnMut(CoreResponse) -> Option<T>,
-) -> Result<Vec<T>, ClientError> {
-    responses
-        .into_iter()
-        .map(|response| match response {
-            CoreResponse::Failed(why) => {
-                Err(ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " "))))
-            }
-            CoreResponse::TooMany => Err(ClientError::TOO_MANY_KEYS),
-            response => Ok(pick(response).expect("a core responds with the variant of its request")),
-        })
-        .collect()
+/// Adds up the figures of all cores.
+fn summed<T: Default>(cores: &[T], add: fn(&mut T, &T)) -> T {
+    let mut sum = T::default();
+    cores.iter().for_each(|core| add(&mut sum, core));
+    sum
 }
 
-/// As `extract_all`, for a request to a single core.
-fn extract_one<T>(
-    responses: Vec<CoreResponse>,
-    pick: impl FnMut(CoreResponse) -> Option<T>,
-) -> Result<T, ClientError> {
-    let mut picked = extract_all(responses, pick)?;
-    assert_eq!(picked.len(), 1, "one core was asked");
-    Ok(picked.remove(0))
+/// Asks all cores for their statistics. `show` gets the sum, and the statistics of each core.
+fn request_stats(show: impl FnOnce(&Ctx<'_>, &CoreStats, &[CoreStats]) -> Reply + 'static) -> Answer {
+    cores::stats().on_cores(|ctx, all| show(ctx, &summed(&all, CoreStats::add), &all))
 }
 
-fn ok_or_error(result: Result<Reply, ClientError>) -> Reply {
-    result.unwrap_or_else(Reply::Error)
-}
-
-/// The reply to a request that all cores confirm with `Done`.
-fn done(responses: Vec<CoreResponse>) -> Reply {
-    ok_or_error(
-        extract_all(responses, |response| matches!(response, CoreResponse::Done).then_some(()))
-            .map(|_| Reply::Ok),
-    )
+/// Sends a request to all cores, and answers OK when each has confirmed it.
+fn tell_all(request: CoreRequest) -> Answer {
+    cores::confirmed(request).on_cores(|_, _| Reply::Ok)
 }
 
 #[cfg(test)]
@@ -231,6 +220,7 @@ mod tests {
             ("cluster", cluster::SUBS),
             ("slowlog", slowlog::SUBS),
             ("commandlog", commandlog::SUBS),
+            ("hotkeys", hot_keys::SUBS),
             ("module", module::SUBS),
             ("script", scripts::SCRIPT_SUBS),
             ("function", scripts::FUNCTION_SUBS),

@@ -1,5 +1,6 @@
 //! MODULE. None can be loaded, but clients look here for the two whose commands are built in.
 
+use super::words::fields;
 use super::{Sub, help, run_subcommand, spec};
 use crate::request::FrontCommand;
 use haypile_base::resp::reply::Reply;
@@ -18,8 +19,7 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
     run: |ctx, args| run_subcommand(SUBS, ctx, args),
 }];
 
-pub(super) const SUBS: &[Sub] =
-    &[("list", |_, _| Ok(list().into())), ("help", |_, _| Ok(help("MODULE", COMMANDS[0].spec.subcommands)))];
+pub(super) const SUBS: &[Sub] = &[("list", |_, _| Ok(list().into())), ("help", help)];
 
 /// Redis's names, and the group of each one's commands.
 pub(super) const MODULES: [(&str, Group); 2] = [("ReJSON", Group::Json), ("bf", Group::Bloom)];
@@ -28,13 +28,12 @@ pub(super) const VERSION: i64 = 80_000;
 
 pub(super) fn list() -> Reply {
     let module = |(name, _)| {
-        let facts = [
+        fields([
             ("name", Reply::text(name)),
             ("ver", Reply::Int(VERSION)),
             ("path", Reply::text("")),
             ("args", Reply::Array(Vec::new())),
-        ];
-        Reply::Map(facts.map(|(name, fact)| (Reply::text(name), fact)).into())
+        ])
     };
     Reply::Array(MODULES.map(module).into())
 }

@@ -2,16 +2,16 @@
 //! the rest is refused with the reason.
 
 use super::replication::replication_request;
-use super::{extract_all, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::spec;
+use super::words::{integer, one_line};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, NOSCRIPT, STALE};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, ReplicationRequest};
+use haypile_engine::scheduler::messages::ReplicationRequest;
 
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
 
@@ -65,23 +65,14 @@ fn purge_logs_to(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
         return Err(ClientError::SYNTAX);
     }
     let file = String::from_utf8_lossy(args.get(1)).to_ascii_lowercase();
-    let number = file.strip_prefix(FILE).and_then(|number| number::parse_i64(number.as_bytes()));
-    let before = number.and_then(|number| u64::try_from(number).ok()).ok_or(INVALID)?;
+    let before = file.strip_prefix(FILE).and_then(|number| integer(number.as_bytes())).ok_or(INVALID)?;
     if args.len() == 3 && database(ctx, args.get(2)).is_none() {
-        let given = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
-        return Err(ClientError::new(format!("ERR invalid DB for '{given}'")));
+        return Err(ClientError::new(format!("ERR invalid DB for '{}'", one_line(args.get(2)))));
     }
-    let then = |_: &mut Ctx<'_>, responses| {
-        let stay: Vec<u64> = extract_all(responses, |response| match response {
-            CoreResponse::Count(stay) => Some(stay),
-            _ => None,
-        })?;
-        match stay.iter().sum() {
-            0u64 => Ok(Reply::Ok.into()),
-            _ => Err(ClientError::fixed("ERR binlog already in purging...")),
-        }
-    };
-    Ok(Answer::AskThen(CoreRequest::PurgeLogs { before }, Box::new(then)))
+    Ok(cores::purge_logs(before).then(|_, staying| match staying.iter().sum() {
+        0u64 => Ok(Reply::Ok.into()),
+        _ => Err(ClientError::fixed("ERR binlog already in purging...")),
+    }))
 }
 
 /// `dbslaveof dbN [force]`.
@@ -104,14 +95,14 @@ fn db_slave_of(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError
 
 /// The database that Pika's name `dbN` stands for, if it exists.
 fn database(ctx: &Ctx<'_>, name: &[u8]) -> Option<TableId> {
-    let number = number::parse_i64(name.strip_prefix(b"db")?)?;
-    u32::try_from(number).ok().filter(|number| *number < ctx.node.config.databases).map(TableId)
+    integer(name.strip_prefix(b"db")?).filter(|number| *number < ctx.node.config.databases).map(TableId)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::Bench;
+    use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
     use haypile_replication::protocol::status::{PrimaryLinkStatus, Status};
 
     #[test]

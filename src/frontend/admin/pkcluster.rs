@@ -3,12 +3,12 @@
 //! Syntax, arity and error texts are those of Pika 3.4.0 (`src/pika_cluster.cc`).
 
 use super::replication::replication_request;
-use super::{extract_all, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::spec;
+use super::words::{integer, tcp_port};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::{ShardId, TableId, set};
@@ -16,9 +16,7 @@ use haypile_commands::command::Group::Cluster;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, NOSCRIPT, ONE_WORD, STALE};
 use haypile_engine::routing::topology::SlotMap;
-use haypile_engine::scheduler::messages::{
-    CoreRequest, CoreResponse, ReplicationRequest, SlotsRequest, TableRates,
-};
+use haypile_engine::scheduler::messages::{ReplicationRequest, SlotsRequest, TableRates};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -171,11 +169,18 @@ fn pkcluster(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
 }
 
 fn request(ctx: &Ctx<'_>, request: SlotsRequest) -> Result<Answer, ClientError> {
+    let log =
+        |word, table: &TableId| ctx.session.author().log(&format!("has sent PKCLUSTER {word} {}", table.0));
+    match &request {
+        SlotsRequest::AddTable { table, .. } => log("ADDTABLE", table),
+        SlotsRequest::DeleteTable { table } => log("DELTABLE", table),
+        _ => {}
+    }
     Ok(replication_request(ctx, ReplicationRequest::Slots(request)))
 }
 
 fn table(text: &[u8]) -> Result<TableId, ClientError> {
-    number::parse_i64(text).and_then(|id| u32::try_from(id).ok()).map(TableId).ok_or(ClientError::SYNTAX)
+    integer(text).map(TableId).ok_or(ClientError::SYNTAX)
 }
 
 /// The table named by the optional last argument, at `at`; table 0 if it is missing.
@@ -188,22 +193,19 @@ fn table_at(args: &Args<'_>, at: usize) -> Result<TableId, ClientError> {
 }
 
 fn digestof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let number = number::parse_i64(args.get(2)).and_then(|number| u64::try_from(number).ok());
-    let (number, client) = (number.ok_or(ClientError::NOT_INTEGER)?, ctx.session.id);
-    request(ctx, SlotsRequest::DigestOf { number, client })
+    let number = integer(args.get(2)).ok_or(ClientError::NOT_INTEGER)?;
+    request(ctx, SlotsRequest::DigestOf { number, client: ctx.session.id })
 }
 
 /// Parses a host at `at` and a port after it.
 fn peer(args: &Args<'_>, at: usize) -> Result<Peer, ClientError> {
-    let port = number::parse_i64(args.get(at + 1)).and_then(|port| u16::try_from(port).ok());
-    let port = port.filter(|port| *port > 0).ok_or(ClientError::NOT_INTEGER)?;
+    let port = tcp_port(args.get(at + 1)).ok_or(ClientError::NOT_INTEGER)?;
     let host = String::from_utf8(args.get(at).to_vec()).ok().filter(|host| !host.is_empty());
     Ok(Peer { host: host.ok_or(ClientError::SYNTAX)?, port })
 }
 
 fn addtable(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let slots = number::parse_i64(args.get(3)).and_then(|slots| u64::try_from(slots).ok());
-    let slots = slots.filter(|slots| *slots > 0).ok_or(ClientError::SYNTAX)?;
+    let slots = integer(args.get(3)).filter(|slots| *slots > 0).ok_or(ClientError::SYNTAX)?;
     request(ctx, SlotsRequest::AddTable { table: table(args.get(2))?, slots })
 }
 
@@ -242,15 +244,10 @@ fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Ok(Reply::bulk("").into());
     }
     let which = which.map(table).transpose().map_err(|_| ClientError::fixed("ERR Invalid Argument"))?;
-    let then = move |ctx: &mut Ctx<'_>, responses| {
-        let all = extract_all(responses, |response| match response {
-            CoreResponse::TableRates(rates) => Some(rates),
-            _ => None,
-        })?;
+    Ok(cores::table_rates().on_cores(move |ctx, all| {
         let assigned = ctx.node.map.assigned().expect("checked before the request");
-        Ok(Reply::bulk(tables_shown(assigned, all, which)).into())
-    };
-    Ok(Answer::AskThen(CoreRequest::TableRates, Box::new(then)))
+        Reply::bulk(tables_shown(assigned, all, which))
+    }))
 }
 
 /// A line for each shard: the core that owns it, and its slots of every table.
@@ -264,8 +261,7 @@ fn shards_shown(map: &SlotMap) -> String {
 
 /// `moveslot <slots> <shard>`
 fn moveslot(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let shard = number::parse_i64(args.get(3)).and_then(|shard| u16::try_from(shard).ok());
-    let shard = ShardId(shard.ok_or(ClientError::NOT_INTEGER)?);
+    let shard = ShardId(integer(args.get(3)).ok_or(ClientError::NOT_INTEGER)?);
     request(ctx, SlotsRequest::Rehome { slots: Bytes::copy_from_slice(args.get(2)), shard })
 }
 
@@ -312,6 +308,7 @@ fn tables_shown(
 mod tests {
     use super::*;
     use crate::testing::Bench;
+    use haypile_engine::scheduler::messages::CoreRequest;
     use std::sync::Arc;
 
     fn sharded() -> Bench {

@@ -4,14 +4,15 @@
 //! in a cluster includes the subscribers that the other nodes have reported.
 
 use super::shared::may_be_node;
+use super::words::{integer, too_many};
 use super::{Sub, help, run_subcommand, spec};
 use crate::request::{Answer, Ctx, FrontCommand, Reported};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
 use haypile_base::resp::args::Args;
+use haypile_base::resp::glob;
 use haypile_base::resp::reply::Reply;
-use haypile_base::resp::{glob, number};
 use haypile_base::slot::assignment::Peer;
 use haypile_commands::command::Group::{Cluster, PubSub};
 use haypile_commands::command::Spec;
@@ -142,7 +143,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("numsub", |ctx, args| Ok(subscribers(ctx, args, Space::Channels))),
     ("shardchannels", |ctx, args| channels(ctx, args, Space::ShardChannels)),
     ("shardnumsub", |ctx, args| Ok(subscribers(ctx, args, Space::ShardChannels))),
-    ("help", |_, _| Ok(help("PUBSUB", COMMANDS[COMMANDS.len() - 1].spec.subcommands))),
+    ("help", help),
 ];
 
 fn publish(args: &Args<'_>, sharded: bool) -> Result<Answer, ClientError> {
@@ -170,7 +171,7 @@ fn reported(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         let mut spaces = [Space::Channels, Space::Patterns, Space::ShardChannels].into_iter();
         let space =
             spaces.find(|space| args.is(at, Subscribers::word_for(*space))).ok_or(ClientError::SYNTAX)?;
-        let count = number::parse_i64(args.get(at + 2)).and_then(|count| u32::try_from(count).ok());
+        let count = integer(args.get(at + 2));
         let name = Bytes::copy_from_slice(args.get(at + 1));
         Ok(Subscribers { space, name, count: count.ok_or(ClientError::NOT_INTEGER)? })
     };
@@ -205,10 +206,7 @@ fn patterns(ctx: &Ctx<'_>) -> usize {
 
 fn channels(ctx: &mut Ctx<'_>, args: &Args<'_>, space: Space) -> Result<Answer, ClientError> {
     if args.len() > 3 {
-        let given = String::from_utf8_lossy(args.get(1)).replace(['\r', '\n'], " ");
-        return Err(ClientError::new(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{given}'. Try PUBSUB HELP."
-        )));
+        return Err(too_many(args));
     }
     let pattern = (args.len() == 3).then(|| args.get(2));
     let names = all_names(ctx, space).into_iter();

@@ -1,9 +1,9 @@
 //! Pika's commands about all keys of one type: ranges in byte order, and deletion by pattern. Every core
-//! searches its own keys; here their responses are merged. `conn/forward/spread.rs` merges the ranges of a
+//! searches its own keys; here their responses are merged. `conn/nodes/forward/spread.rs` merges the ranges of a
 //! cluster's nodes.
 
-use super::{extract_all, ok_or_error, request_about_all_keys, request_about_keys, spec, with_slots};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::{request_about_all_keys, request_about_keys, spec, with_slots};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -14,9 +14,7 @@ use haypile_commands::command::flag::{ANY_KEY, DANGEROUS, PAUSABLE, READONLY, WR
 use haypile_commands::command::options::RangeOptions;
 use haypile_commands::types::name_range::{Found, NameRange};
 use haypile_engine::routing::topology::SlotMap;
-use haypile_engine::scheduler::messages::{
-    CoreRequest, CoreResponse, PatternDeleteRequest, RangeRequest, Ranged,
-};
+use haypile_engine::scheduler::messages::{PatternDeleteRequest, RangeRequest, Ranged};
 use haypile_storage::store::row::Kind;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -138,24 +136,12 @@ fn range(ctx: &Ctx<'_>, kind: Kind, stretch: NameRange, options: &RangeOptions<'
         values,
         bytes_max: limits::RANGE_REPLY_MAX_BYTES / usize::from(ctx.node.cores),
     });
-    let sent = request.clone();
-    let ranged = |response| match response {
-        CoreResponse::Range(ranged) => Some(ranged),
-        _ => None,
-    };
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        ok_or_error(
-            extract_all(responses, ranged)
-                .map(|ranged| range_reply(&sent, ranged.into_iter().flatten().collect())),
-        )
-    };
-    request_about_all_keys(ctx, CoreRequest::Range(request), Box::new(fold))
-}
-
-fn range_reply(request: &RangeRequest, ranged: Vec<Ranged>) -> Reply {
-    let mut found = Found::merged(ranged, request.limit, request.stretch.backward);
-    found.entries.retain(|(name, _)| request.wants(name));
-    found_reply(found)
+    request_about_all_keys(ctx, cores::range(request.clone()), move |by_core| {
+        let ranged = by_core.into_iter().flatten().collect();
+        let mut found = Found::merged(ranged, request.limit, request.stretch.backward);
+        found.entries.retain(|(name, _)| request.wants(name));
+        found_reply(found)
+    })
 }
 
 /// The reply with the keys that were found in a range.
@@ -175,17 +161,14 @@ fn pattern_match_del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Clien
         false => kind(args, 2, "pkpatternmatchdel")?,
     };
     let pattern = Bytes::copy_from_slice(args.get(1));
-    let request = CoreRequest::Sweep(Arc::new(PatternDeleteRequest { table, kind, pattern }));
-    let count = |response| match response {
-        CoreResponse::Count(count) => Some(count),
-        _ => None,
-    };
+    let (request, read) =
+        cores::delete_by_pattern(PatternDeleteRequest { table, kind, pattern }).into_parts();
     let fold = move |ctx: &mut Ctx<'_>, responses| {
         if !has_all(&ctx.node.map) {
             // The slots that have left may not have been searched.
             return ClientError::MOVING.into();
         }
-        ok_or_error(extract_all(responses, count).map(|counts| Reply::count(counts.into_iter().sum())))
+        read(responses).map_or_else(Reply::Error, |counts| Reply::count(counts.into_iter().sum()))
     };
     Ok(request_about_keys(ctx, request, Box::new(fold)))
 }
@@ -195,6 +178,7 @@ mod tests {
     use super::*;
     use crate::testing::Bench;
     use haypile_base::slot::assignment::Peer;
+    use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 
     #[test]
     fn texts_are_those_of_pika() {

@@ -1,8 +1,9 @@
 //! Commands about replication. Carried out by the replication thread.
 
-use super::{extract_one, spec};
+use super::spec;
+use super::words::tcp_port;
 use crate::request::node::Node;
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
@@ -11,7 +12,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::options::integer_timeout_ms;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, LogEnd, ReplicationRequest};
+use haypile_engine::scheduler::messages::ReplicationRequest;
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
 use haypile_replication::protocol::status::ReplicaStatus;
 
@@ -97,13 +98,11 @@ fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
     let request = if args.is(1, "no") && args.is(2, "one") {
         if force { ReplicationRequest::FollowNobodyByForce } else { ReplicationRequest::FollowNobody }
     } else {
-        let port = number::parse_i64(args.get(2)).and_then(|port| u16::try_from(port).ok());
-        let port = port.filter(|port| *port > 0);
         let host = String::from_utf8(args.get(1).to_vec()).ok().filter(|host| !host.is_empty());
         ReplicationRequest::Follow {
             client: ctx.session.id,
             host: host.ok_or(ClientError::fixed("ERR Invalid master host"))?,
-            port: port.ok_or(ClientError::fixed("ERR Invalid master port"))?,
+            port: tcp_port(args.get(2)).ok_or(ClientError::fixed("ERR Invalid master port"))?,
             force,
         }
     };
@@ -112,13 +111,7 @@ fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> 
 
 /// Sends a request to the replication thread, whose response is the reply.
 pub(super) fn replication_request(ctx: &Ctx<'_>, request: ReplicationRequest) -> Answer {
-    let fold = |_: &mut Ctx<'_>, responses| {
-        super::ok_or_error(extract_one(responses, |response| match response {
-            CoreResponse::Replication(reply) => Some(reply),
-            _ => None,
-        }))
-    };
-    Answer::AskOne(ctx.node.replication_lane(), CoreRequest::Replication(request), Box::new(fold))
+    cores::replication(request).on_core(ctx.node.replication_lane(), |_, reply| reply)
 }
 
 fn role(node: &Node) -> Reply {
@@ -232,19 +225,11 @@ fn wait_for_node(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
 /// that much. `None`: of all slots.
 fn wait_for(wanted: WaitFor, slots: Option<TableSlots>) -> Answer {
     let WaitFor { durable, replicas, timeout_ms } = wanted;
-    let then = move |ctx: &mut Ctx<'_>, responses| {
-        let ends = super::extract_all(responses, |response| match response {
-            CoreResponse::LogEnds(ends) => Some(ends),
-            _ => None,
-        })?;
-        let upto: Vec<LogEnd> = ends.into_iter().flatten().collect();
-        let client = ctx.session.id;
-        Ok(replication_request(
-            ctx,
-            ReplicationRequest::Wait { client, upto, slots, durable, replicas, timeout_ms },
-        ))
-    };
-    Answer::AskThen(CoreRequest::LogEnds, Box::new(then))
+    cores::log_ends().then(move |ctx, ends| {
+        let (client, upto) = (ctx.session.id, ends.concat());
+        let request = ReplicationRequest::Wait { client, upto, slots, durable, replicas, timeout_ms };
+        Ok(replication_request(ctx, request))
+    })
 }
 
 /// `haypile-follow VERSION WHO [HOST [EXTRA...]]`. WHO is the replica's own port, for INFO and ROLE, or says
@@ -281,6 +266,7 @@ fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
 mod tests {
     use super::*;
     use crate::testing::Bench;
+    use haypile_engine::scheduler::messages::CoreRequest;
     use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, ReplicaStatus, SlotCounts, Status};
 
     #[test]

@@ -1,6 +1,7 @@
 //! EVAL, EVALSHA, SCRIPT, FCALL and FUNCTION. `program/script.rs` in `haypile-commands` knows how a script
 //! runs.
 
+use super::words::{fields, one_line, too_many};
 use super::{Sub, help, is_cluster, run_subcommand, shared, spec};
 use crate::request::{Answer, Called, Ctx, FrontCommand};
 use bytes::Bytes;
@@ -101,7 +102,7 @@ pub const FUNCTION_SUBS: &[Sub] = &[
     ("delete", |ctx, args| change_libraries(ctx, LibraryChange::Delete(Bytes::copy_from_slice(args.get(2))))),
     ("dump", |_, _| Ok(Reply::bulk(registry::libraries().dump()).into())),
     ("flush", function_flush),
-    ("help", |_, _| Ok(help("FUNCTION", FUNCTION_ROWS))),
+    ("help", help),
     ("kill", |_, _| kill(true)),
     ("list", |_, args| registry::libraries().list(args.iter(2)).map(Answer::Reply)),
     ("load", function_load),
@@ -116,16 +117,9 @@ fn change_libraries(ctx: &Ctx<'_>, change: LibraryChange) -> Result<Answer, Clie
     registry::change_libraries(|all| change.apply(all)).map(Answer::Reply)
 }
 
-fn too_many_arguments(args: &Args<'_>) -> ClientError {
-    let given = String::from_utf8_lossy(args.get(1));
-    ClientError::new(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{given}'. Try FUNCTION HELP."
-    ))
-}
-
 fn function_flush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() > 3 {
-        return Err(too_many_arguments(args));
+        return Err(too_many(args));
     }
     if args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async") {
         return Err(ClientError::fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
@@ -136,8 +130,7 @@ fn function_flush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
 fn function_load(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let replace = args.len() > 3 && args.is(2, "replace");
     if args.len() != 3 + usize::from(replace) {
-        let option = String::from_utf8_lossy(args.get(2)).replace(['\r', '\n'], " ");
-        return Err(ClientError::new(format!("ERR Unknown option given: {option}")));
+        return Err(ClientError::new(format!("ERR Unknown option given: {}", one_line(args.get(2)))));
     }
     change_libraries(
         ctx,
@@ -147,7 +140,7 @@ fn function_load(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
 
 fn function_restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() > 4 {
-        return Err(too_many_arguments(args));
+        return Err(too_many(args));
     }
     let policy = Policy::parse(args.iter(3).next())?;
     change_libraries(ctx, LibraryChange::Restore { payload: Bytes::copy_from_slice(args.get(2)), policy })
@@ -156,17 +149,13 @@ fn function_restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, Client
 fn function_stats(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     let running = registry::all_running(true).into_iter().next().map_or(Reply::Nil, |running| {
         let command = running.command.iter().cloned().map(Reply::bulk).collect();
-        Reply::Map(vec![
-            (Reply::text("name"), Reply::bulk(running.name.clone())),
-            (Reply::text("command"), Reply::Array(command)),
-            (Reply::text("duration_ms"), Reply::Int(running.since.elapsed().as_millis() as i64)),
+        fields([
+            ("name", Reply::bulk(running.name.clone())),
+            ("command", Reply::Array(command)),
+            ("duration_ms", Reply::Int(running.since.elapsed().as_millis() as i64)),
         ])
     });
-    let facts = vec![
-        (Reply::text("running_script"), running),
-        (Reply::text("engines"), registry::libraries().stats()),
-    ];
-    Ok(Reply::Map(facts).into())
+    Ok(fields([("running_script", running), ("engines", registry::libraries().stats())]).into())
 }
 
 const fn sub(
@@ -190,7 +179,7 @@ const SCRIPT_ROWS: &[Spec] = &[
 pub const SCRIPT_SUBS: &[Sub] = &[
     ("exists", script_exists),
     ("flush", script_flush),
-    ("help", |_, _| Ok(help("SCRIPT", SCRIPT_ROWS))),
+    ("help", help),
     ("kill", |_, _| kill(false)),
     ("load", script_load),
 ];

@@ -1,8 +1,8 @@
 //! Commands about the whole server: time, size, databases, shutdown. Changes to tables are only requested
 //! here; the shards carry them out.
 
-use super::{extract_all, is_cluster, ok_or_error, request_about_all_keys, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::{is_cluster, request_about_all_keys, spec};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_commands::command::Group::Server;
@@ -12,7 +12,6 @@ use haypile_commands::command::flag::{
 use haypile_commands::command::options;
 
 use haypile_base::resp::reply::Reply;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use haypile_storage::store::tx::WholeTables;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -104,29 +103,19 @@ fn time(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn dbsize(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let request = CoreRequest::DbSize { table: ctx.session.table, map: ctx.node.map.clone() };
-    let fold = |_: &mut Ctx<'_>, responses| {
-        ok_or_error(
-            extract_all(responses, count).map(|counts| Reply::Int(counts.into_iter().sum::<u64>() as i64)),
-        )
-    };
-    Ok(request_about_all_keys(ctx, request, Box::new(fold)))
-}
-
-pub(super) fn count(response: CoreResponse) -> Option<u64> {
-    match response {
-        CoreResponse::Count(count) => Some(count),
-        _ => None,
-    }
+    let request = cores::db_size(ctx.session.table, ctx.node.map.clone());
+    Ok(request_about_all_keys(ctx, request, |counts| Reply::count(counts.iter().sum())))
 }
 
 fn flushdb(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     options::flush_option(args)?;
+    ctx.session.audit_flush("flushdb", Some(ctx.session.table));
     Ok(Answer::WholeTables(WholeTables::Flush { table: Some(ctx.session.table) }))
 }
 
-fn flushall(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+fn flushall(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     options::flush_option(args)?;
+    ctx.session.audit_flush("flushall", None);
     Ok(Answer::WholeTables(WholeTables::Flush { table: None }))
 }
 
@@ -172,6 +161,7 @@ mod tests {
     use crate::testing::Bench;
     use haypile_base::resp::number;
     use haypile_base::slot::TableId;
+    use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 
     #[test]
     fn texts_are_those_of_redis() {

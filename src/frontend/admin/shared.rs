@@ -5,6 +5,7 @@ use super::replication::replication_request;
 use super::spec;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
+use haypile_base::config::shared::normalized;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::user_names::DEFAULT;
@@ -12,6 +13,7 @@ use haypile_commands::change::{Change, SharedRequest};
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, LOADING, NOSCRIPT, STALE};
 use haypile_engine::scheduler::messages::ReplicationRequest;
+use std::collections::BTreeMap;
 
 const OF_NODES: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS | LOADING;
 
@@ -66,7 +68,7 @@ fn request(ctx: &Ctx<'_>, request: SharedRequest) -> Answer {
 }
 
 pub(super) fn change(ctx: &Ctx<'_>, change: Change) -> Answer {
-    request(ctx, SharedRequest::Change { by: ctx.session.id, change })
+    request(ctx, SharedRequest::Change { by: ctx.session.id, author: ctx.session.author().into(), change })
 }
 
 /// Whether the client has all rights, or is the user as which nodes log in. Any other could give itself rights
@@ -76,15 +78,46 @@ pub(super) fn may_be_node(ctx: &Ctx<'_>) -> bool {
     user.is_free || user.name == if masteruser.is_empty() { DEFAULT } else { masteruser }
 }
 
-/// `HAYPILE-CLUSTER request`, or `HAYPILE-CLUSTER SHARED request` for one about the shared state.
+/// `HAYPILE-CLUSTER request`, `HAYPILE-CLUSTER SHARED request` for one about the shared state,
+/// `HAYPILE-CLUSTER BACKUP request payload`, or what `cluster_parameters` reads.
 fn cluster_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let last = Bytes::copy_from_slice(args.get(args.len() - 1));
     match args.len() {
         2 => Ok(replication_request(ctx, ReplicationRequest::Cluster(last))),
         3 if args.is(1, "shared") && may_be_node(ctx) => Ok(request(ctx, SharedRequest::OfNode(last))),
         3 if args.is(1, "shared") => Err(ONLY_NODES),
+        4 if args.is(1, "backup") && may_be_node(ctx) => {
+            let words = Box::new([Bytes::copy_from_slice(args.get(2)), last]);
+            Ok(replication_request(ctx, ReplicationRequest::Backup(words)))
+        }
+        4 if args.is(1, "backup") => Err(ONLY_NODES),
+        4.. if args.is(1, "config") && may_be_node(ctx) => {
+            Ok(change(ctx, Change::ClusterParameters(cluster_parameters(args)?)))
+        }
+        4.. if args.is(1, "config") => Err(ONLY_NODES),
         _ => Err(ClientError::SYNTAX),
     }
+}
+
+/// Reads `HAYPILE-CLUSTER CONFIG SET name value [name value ...]` or `HAYPILE-CLUSTER CONFIG UNSET key [key ...]`.
+fn cluster_parameters(args: &Args<'_>) -> Result<BTreeMap<String, Option<String>>, ClientError> {
+    let words: Vec<&str> =
+        args.iter(3).map(str::from_utf8).collect::<Result<_, _>>().or(Err(ClientError::SYNTAX))?;
+    if args.is(2, "unset") {
+        return Ok(words.into_iter().map(|key| (key.to_owned(), None)).collect());
+    }
+    if !args.is(2, "set") || !words.len().is_multiple_of(2) {
+        return Err(ClientError::SYNTAX);
+    }
+    let refused = |why: String| ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " ")));
+    let mut all = BTreeMap::new();
+    for pair in words.chunks_exact(2) {
+        let (key, value) = normalized(pair[0], pair[1]).map_err(refused)?;
+        if all.insert(key.clone(), Some(value)).is_some() {
+            return Err(refused(format!("{key} is given twice")));
+        }
+    }
+    Ok(all)
 }
 
 /// `HAYPILE-REGISTRY request`.

@@ -1,17 +1,16 @@
 //! SLOWLOG: which commands took long, and where.
 
-use super::{Sub, done, extract_all, help, ok_or_error, run_subcommand, spec};
-use crate::request::{Answer, Ctx, FrontCommand};
+use super::{Sub, help, run_subcommand, spec, tell_all};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
-use haypile_base::metrics::commands::CommandStats;
-use haypile_base::metrics::slow::SlowEntry;
+use haypile_base::metrics::slow::{Cause, CommandLog, SlowEntry};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, STALE};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_engine::scheduler::messages::CoreRequest;
 
 const FLAGS: u32 = ADMIN | LOADING | STALE;
 const PER_ENTRY: &str = "O(N) where N is the number of entries";
@@ -31,19 +30,15 @@ pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
 }];
 
 pub(super) const SUBS: &[Sub] = &[
-    ("get", get),
-    ("len", len),
-    ("reset", |_, _| Ok(Answer::AskAll(CoreRequest::ResetSlow, Box::new(|_, responses| done(responses))))),
+    ("get", |ctx, args| entries(ctx, args, entry_reply)),
+    ("len", |ctx, _| Ok(len(ctx, CommandLog::Slow))),
+    ("reset", |_, _| Ok(tell_all(CoreRequest::ResetSlow))),
     ("stages", stages),
-    ("help", |_, _| Ok(help("SLOWLOG", COMMANDS[0].spec.subcommands))),
+    ("help", help),
 ];
 
 /// Entries returned if no count is given; as in Redis.
 const ENTRIES_DEFAULT: usize = 10;
-
-fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    entries(ctx, args, entry_reply)
-}
 
 pub(super) fn entry_reply(entry: &SlowEntry) -> Reply {
     let words = entry.words.iter().map(|word| Reply::bulk(word.to_vec())).collect();
@@ -61,7 +56,8 @@ pub(super) fn entry_reply(entry: &SlowEntry) -> Reply {
 fn stages(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     entries(ctx, args, |entry| {
         let (id, micros) = (Reply::Int(entry.id as i64), Reply::Int(entry.micros as i64));
-        Reply::Array(vec![id, micros, Reply::bulk(entry.stage.name())])
+        let cause = entry.stage.cause().map_or("", Cause::name);
+        Reply::Array(vec![id, micros, Reply::bulk(entry.stage.name()), Reply::bulk(cause)])
     })
 }
 
@@ -73,42 +69,27 @@ pub(super) fn entry_count(arg: &[u8]) -> Result<usize, ClientError> {
 }
 
 fn entries(ctx: &mut Ctx<'_>, args: &Args<'_>, show: fn(&SlowEntry) -> Reply) -> Result<Answer, ClientError> {
-    let mut count = ENTRIES_DEFAULT;
-    if args.len() > 3 {
-        return Err(ClientError::fixed("ERR syntax error"));
-    }
-    if args.len() == 3 {
-        count = entry_count(args.get(2))?;
-    }
-    let count = count.min(ctx.node.config.slowlog_max_len as usize);
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        ok_or_error(newest(responses, count).map(|entries| Reply::Array(entries.iter().map(show).collect())))
+    let count = match args.len() {
+        2 => ENTRIES_DEFAULT,
+        3 => entry_count(args.get(2))?,
+        _ => return Err(ClientError::SYNTAX),
     };
-    Ok(Answer::AskAll(CoreRequest::Slow { count }, Box::new(fold)))
+    Ok(newest(ctx, CommandLog::Slow, count, show))
 }
 
-fn len(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let count = ctx.node.config.slowlog_max_len as usize;
-    let fold = move |_: &mut Ctx<'_>, responses| {
-        ok_or_error(newest(responses, count).map(|entries| Reply::Int(entries.len() as i64)))
-    };
-    Ok(Answer::AskAll(CoreRequest::Slow { count }, Box::new(fold)))
+/// Answers with the newest entries of all cores together.
+pub(super) fn newest(ctx: &Ctx<'_>, log: CommandLog, count: usize, show: fn(&SlowEntry) -> Reply) -> Answer {
+    let count = count.min(ctx.node.config.command_log_max_len(log));
+    cores::command_log(log, count).on_cores(move |_, by_core| {
+        let mut entries: Vec<SlowEntry> = by_core.into_iter().flatten().collect();
+        entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
+        Reply::Array(entries.iter().take(count).map(show).collect())
+    })
 }
 
-/// The newest entries of all cores together.
-pub(super) fn newest(responses: Vec<CoreResponse>, count: usize) -> Result<Vec<SlowEntry>, ClientError> {
-    let slow = |response| if let CoreResponse::Slow(entries) = response { Some(entries) } else { None };
-    let mut entries: Vec<SlowEntry> = extract_all(responses, slow)?.into_iter().flatten().collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
-    entries.truncate(count);
-    Ok(entries)
-}
-
-/// The sum of the cores' command statistics.
-pub(super) fn command_stats(responses: Vec<CoreResponse>) -> Result<CommandStats, ClientError> {
-    let commands =
-        |response| if let CoreResponse::Report(report) = response { Some(report.commands) } else { None };
-    let mut sum = CommandStats::default();
-    extract_all(responses, commands)?.iter().for_each(|core| sum.add(core));
-    Ok(sum)
+/// Each core keeps as many entries as the whole log may have, so the sum is cut.
+pub(super) fn len(ctx: &Ctx<'_>, log: CommandLog) -> Answer {
+    let max_len = ctx.node.config.command_log_max_len(log);
+    cores::command_log(log, max_len)
+        .on_cores(move |_, by_core| Reply::count(by_core.iter().flatten().take(max_len).count() as u64))
 }

@@ -172,6 +172,7 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("haypile-transaction", "messages"),
     ("haypile-subscribers", "address [<CHANNEL | PATTERN | SHARDCHANNEL> name count] ..."),
     ("haypile-takeover", "id own-id"),
+    ("haypile-top", "<NODE | CLUSTER> milliseconds"),
     ("haypile-wait", "slots command [argument ...]"),
     ("hdel", "key field ..."),
     ("hello", "[protover] [AUTH username password] [SETNAME name]"),
@@ -193,6 +194,10 @@ pub const SYNTAX: &[(&str, &str)] = &[
     ("hlen", "key"),
     ("hmget", "key field ..."),
     ("hmset", "key <field value> ..."),
+    (
+        "hotkeys|start",
+        "METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]",
+    ),
     ("hpersist", "key FIELDS numfields field ..."),
     ("hpexpire", "key milliseconds [NX | XX | GT | LT] FIELDS numfields field ..."),
     ("hpexpireat", "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field ..."),

@@ -9,7 +9,7 @@ const TIPS: [(&str, &str); 10] = [
     (
         "nondeterministic_output",
         "client|info client|list cluster|getkeysinslot cluster|info cluster|links cluster|nodes cluster|shards \
-         cluster|slots dump hrandfield hscan info lastsave latency|doctor latency|graph latency|histogram \
+         cluster|slots dump hotkeys|get hrandfield hscan info lastsave latency|doctor latency|graph latency|histogram \
          latency|history latency|latest memory|doctor memory|stats migrate object|encoding object|freq object|idletime \
          object|refcount pttl randomkey scan slowlog|get slowlog|len spop srandmember sscan time ttl xadd \
          xautoclaim xclaim xinfo|consumers xpending xtrim zrandmember zscan",
@@ -21,11 +21,11 @@ const TIPS: [(&str, &str); 10] = [
     ("request_policy:all_nodes", "config|set latency|reset slowlog|reset"),
     ("request_policy:all_shards", "dbsize flushall flushdb keys ping randomkey wait waitaof"),
     ("request_policy:multi_shard", "del exists mget mset touch unlink"),
-    ("request_policy:special", "scan"),
+    ("request_policy:special", "hotkeys|get hotkeys|reset hotkeys|start hotkeys|stop scan"),
     ("response_policy:agg_min", "wait waitaof"),
     ("response_policy:agg_sum", "dbsize del exists touch unlink"),
     ("response_policy:all_succeeded", "config|set flushall flushdb latency|reset mset ping slowlog|reset"),
-    ("response_policy:special", "randomkey scan"),
+    ("response_policy:special", "hotkeys|get randomkey scan"),
 ];
 
 /// `name`: full name, with the subcommand.

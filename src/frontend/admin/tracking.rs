@@ -1,8 +1,9 @@
 //! CLIENT TRACKING and its related subcommands: a client that caches values is told when they change.
 
 use super::spec;
+use super::words::{fields, one_line};
 use crate::request::tracking::{Keeps, Redirect, Tracking, shown_redirect};
-use crate::request::{Answer, Ctx};
+use crate::request::{Answer, Ctx, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -12,7 +13,6 @@ use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::Connection;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{LOADING, NOSCRIPT, STALE};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 
 const OWN: u32 = NOSCRIPT | LOADING | STALE;
 
@@ -144,11 +144,10 @@ fn no_overlap<'b>(new: &[Bytes], before: impl Iterator<Item = &'b Bytes> + Clone
         let found =
             found.or_else(|| new[at + 1..].iter().find(overlaps).map(|other| ("another provided", other)));
         if let Some((which, other)) = found {
-            let shown = |text: &Bytes| String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
             return Err(ClientError::new(format!(
                 "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
-                shown(prefix),
-                shown(other)
+                one_line(prefix),
+                one_line(other)
             )));
         }
     }
@@ -173,17 +172,12 @@ pub fn tracking(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErro
     let Some(id) = wanted.redirect else { return Ok(Answer::Track(Some(Box::new(tracking)))) };
     // No client has a negative number, and none is 0.
     let id = u64::try_from(id).unwrap_or(0);
-    let then = move |_: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
-        let found = responses.into_iter().find_map(|response| match response {
-            CoreResponse::Found(client) => client,
-            _ => unreachable!("a core responds with the variant of its request"),
-        });
+    Ok(cores::find_redirect_target(id).then(move |_, found| {
         let why = "ERR The client ID you want redirect to does not exist";
-        let client = found.ok_or(ClientError::fixed(why))?;
+        let client = found.into_iter().flatten().next().ok_or(ClientError::fixed(why))?;
         let redirect = Some(Redirect { id, client, broken: false });
         Ok(Answer::Track(Some(Box::new(Tracking { redirect, ..tracking }))))
-    };
-    Ok(Answer::AskThen(CoreRequest::FindToTell(id), Box::new(then)))
+    }))
 }
 
 pub fn caching(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
@@ -227,20 +221,19 @@ pub fn trackinginfo(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientErr
     ];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| Reply::text(name)).collect();
     let prefixes = tracking.and_then(|tracking| tracking.prefixes.clone()).into_iter().flatten();
-    let pairs = vec![
-        (Reply::text("flags"), Reply::Set(flags)),
-        (Reply::text("redirect"), Reply::Int(shown_redirect(tracking))),
-        (Reply::text("prefixes"), Reply::Array(prefixes.map(Reply::bulk).collect())),
+    let facts = [
+        ("flags", Reply::Set(flags)),
+        ("redirect", Reply::Int(shown_redirect(tracking))),
+        ("prefixes", Reply::Array(prefixes.map(Reply::bulk).collect())),
     ];
-    Ok(Reply::Map(pairs).into())
+    Ok(fields(facts).into())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::testing::Bench;
     use haypile_base::slot::CoreId;
-    use haypile_engine::scheduler::messages::ClientId;
+    use haypile_engine::scheduler::messages::{ClientId, CoreRequest, CoreResponse};
 
     #[test]
     fn texts_are_those_of_redis() {

@@ -2,12 +2,11 @@
 
 use super::spec;
 use crate::request::session::Session;
-use crate::request::transaction::Queue;
-use crate::request::{Answer, Ctx, FrontCommand};
+use crate::request::transaction::{Queue, marks};
+use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::ShardId;
 use haypile_commands::command::Group::{Cluster, Transactions};
 use haypile_commands::command::flag::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, LOOKS_ONLY, MAY_REPLICATE, NO_MULTI, NOSCRIPT, RUNS_IN_MULTI,
@@ -15,7 +14,7 @@ use haypile_commands::command::flag::{
 };
 use haypile_commands::command::{Keys, Spec};
 use haypile_commands::program::block::{Mark, WatchedKey};
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_engine::scheduler::messages::CoreRequest;
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 
@@ -141,17 +140,8 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Ok(Reply::Ok.into());
     }
     transaction.watches = true;
-    let request =
-        CoreRequest::WatchKeys { client: ctx.session.id, table, names: names.clone().into(), moves: false };
-    let then = move |ctx: &mut Ctx<'_>, responses: Vec<CoreResponse>| {
-        // A key that no core has found has moved meanwhile, and counts as changed.
-        let mut marks = vec![Mark { shard: ShardId(u16::MAX), ..Mark::default() }; names.len()];
-        for response in responses {
-            let CoreResponse::KeysWatched(found) = response else {
-                unreachable!("a core responds with the variant of its request")
-            };
-            found.into_iter().for_each(|(at, mark)| marks[at] = mark);
-        }
+    Ok(cores::watch_keys(ctx.session.id, table, names.clone().into()).then(move |ctx, found| {
+        let marks = marks(names.len(), found);
         let reply = match ctx.session.wants_marks {
             true => Reply::bulk(marks.iter().flat_map(Mark::to_bytes).collect::<Vec<u8>>()),
             false => Reply::Ok,
@@ -159,6 +149,5 @@ fn watch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         let watched = names.into_iter().zip(marks).map(|(name, mark)| WatchedKey { table, name, mark });
         ctx.session.transaction.watched.extend(watched);
         Ok(reply.into())
-    };
-    Ok(Answer::AskThen(request, Box::new(then)))
+    }))
 }

@@ -1,41 +1,39 @@
 //! `Core`: everything that commands run on, without the sockets.
 //!
-//! Each feature keeps its state in a struct of its own (`state/`, `forward/`, `post.rs`), which does not know
-//! `Core`. This file puts them together, and has what concerns several of them: the way of a reply to its
-//! connection, a new slot map, pauses, the tick and the statistics.
+//! Each feature keeps its state in a part of its own, which does not know `Core`. This file puts the parts together,
+//! and has what concerns several of them: the way of a reply to its connection, a new slot map, pauses, the tick and
+//! the statistics.
 
 use super::client::connection::{ConnIndex, Connection, Connections};
 use super::client::counts;
 use super::client::memory::BufferMemory;
 use super::client::pending::{LogWait, ReplyTicket};
-use super::command_log::{Logger, exceeds, may_be_large};
-use super::distributed::state::Distributed;
-use super::forward::links::Forwarding;
-use super::forward::reports::Reports;
-use super::forward::retries::Retries;
-use super::forward::spread::Spreads;
-use super::gate::Gate;
+use super::client::pubsub::PubSub;
+use super::client::tracking::{Delivery, Invalidations};
+use super::nodes::assigning::{Assigning, end_unconfirmed, has_lost_slots, has_new_slots};
+use super::nodes::distributed::state::Distributed;
+use super::nodes::forward::links::Forwarding;
+use super::nodes::forward::retries::Retries;
+use super::nodes::forward::spread::Spreads;
+use super::nodes::state::ClusterState;
 use super::post::Post;
+use super::run::coordination::Coordination;
+use super::run::execs::Execs;
+use super::run::gate::Gate;
+use super::run::holding::{Holder, Holding, Pause};
+use super::run::reruns::Scripts;
+use super::run::waits::Waits;
 use super::shared::Shared;
-use super::state::assigning::{Assigning, end_clients, has_lost_slots, has_new_slots};
-use super::state::coordination::{Coordination, OnResponses};
-use super::state::execs::Execs;
-use super::state::holding::{Holder, Holding, Pause};
-use super::state::monitor::Monitor;
-use super::state::pubsub::PubSub;
-use super::state::replica_waits::ReplicaWaits;
-use super::state::scripts::Scripts;
-use super::state::tracking::{Delivery, Invalidations, TrackingAtNodes};
-use super::state::waits::Waits;
-use super::state::watches::Watches;
-use super::timing::{CommandTimer, Timing, note_latency};
+use super::stats::command_log::{Logger, exceeds, may_be_large, note_cause};
+use super::stats::monitor::Monitor;
+use super::stats::timing::{CommandTimer, Timing, note_latency};
+use super::tasks::Tasks;
 use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::Run;
 use crate::request::node::Node;
 use crate::request::session::Hears;
 use haypile_base::keyevent::{Note, Publication};
-use haypile_base::limits;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage};
 use haypile_base::resp::args::Args;
@@ -43,6 +41,7 @@ use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
 use haypile_base::util::fast_paths::FastPath;
+use haypile_base::{invariant, limits};
 use haypile_commands::acl::users;
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::registry;
@@ -72,17 +71,15 @@ pub struct Core {
     pub forwarding: Forwarding,
     pub retries: Retries,
     pub spreads: Spreads,
-    pub(super) reports: Reports,
+    pub(crate) tasks: Tasks,
+    pub(crate) cluster: ClusterState,
     pub(crate) distributed: Distributed,
     pub holding: Holding,
     pub monitor: Monitor,
     pub pubsub: PubSub,
     pub invalidations: Invalidations,
-    pub(super) tracking_at_nodes: TrackingAtNodes,
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
-    pub(crate) watches: Watches,
-    pub(crate) replica_waits: ReplicaWaits,
     pub timing: Timing,
     /// False only in tests that compare results with and without the plain path.
     pub(super) has_plain_path: bool,
@@ -91,8 +88,9 @@ pub struct Core {
 impl Core {
     pub fn new(mut owner: Owner, mut node: Node, shared: Arc<Shared>) -> Core {
         node.published = Some(owner.context.published.clone());
+        node.hot_keys = shared.hot_keys.clone();
         owner.context.events.threshold_ms = node.config.latency_monitor_threshold_ms;
-        owner.context.disk.configure(&node.config);
+        owner.configure(&node.config);
         let tracked_max = node.config.tracking_table_max_keys as usize;
         owner.tracking = Tracking::new(shared.tracked_keys.clone(), tracked_max);
         let limits = ParseLimits {
@@ -120,17 +118,15 @@ impl Core {
             forwarding,
             retries: Retries::default(),
             spreads: Spreads::default(),
-            reports: Reports::default(),
+            tasks: Tasks::default(),
+            cluster: ClusterState::default(),
             distributed: Distributed::default(),
-            holding: Holding::default(),
+            holding: Holding::new(&node.config),
             monitor: Monitor::default(),
             pubsub: PubSub::new(&node),
             invalidations: Invalidations::default(),
-            tracking_at_nodes: TrackingAtNodes::default(),
             waits: Waits::default(),
-            watches: Watches::default(),
-            replica_waits: ReplicaWaits::default(),
-            timing: Timing::default(),
+            timing: Timing::new(&node.config),
             has_plain_path: FastPath::PlainCommands.is_on(),
             node,
         }
@@ -167,8 +163,11 @@ impl Core {
             let client = ClientId { core: self.node.core, conn: connection.id };
             self.post.send_all(|| Message::Disconnected(client));
         }
-        if connection.pending.running_here().any(|name| self.may_write(name, 0)) {
-            self.request_all(CoreRequest::LogEnds, OnResponses::WritesArrived);
+        if connection.pending.running_here().any(|name| self.commands.may_write(name, 0)) {
+            // The request follows the client's writes. The responses show that the writes have reached their cores, where
+            // a pause can see them.
+            let write = self.holding.begin_write();
+            self.ask_then(None, CoreRequest::LogEnds, move |_, _| drop(write));
         }
         if connection.pending.awaits_replicas() {
             self.stop_awaiting_replicas(connection.session.id, None);
@@ -199,27 +198,12 @@ impl Core {
             self.connections.await_all();
         }
         if self.assigning.has_stepped_down(&self.owner.context.published, level) {
-            self.end_unconfirmed();
+            end_unconfirmed(&mut self.connections, &self.commands, &self.execs, &self.node);
         }
     }
 
-    /// This node is no longer the primary. Disconnects the clients that wait for replicas to confirm a write,
-    /// because it is unknown whether the write will survive.
-    fn end_unconfirmed(&mut self) {
-        let Core { commands, execs, connections, node, .. } = self;
-        let in_cluster = !node.config.cluster.is_empty();
-        // Outside a cluster, the client that changed the roles must still get its reply.
-        let is_other =
-            |name: &str| commands.find(name.as_bytes()).is_none_or(|run| !run.spec().has(flag::ADMIN));
-        end_clients(connections, |Connection { pending, id, .. }| {
-            pending.awaits_log()
-                || in_cluster && !pending.is_empty()
-                || !execs.any_of(*id) && pending.runs(is_other)
-        });
-    }
-
-    /// Takes a map that the replication thread has sent. Confirmed with `Assigned`: with `drain` when no earlier command
-    /// uses slots as the map forbids it, else at once.
+    /// Takes a map that the replication thread has sent. Confirmed with `Assigned`: with `drain` when no earlier
+    /// command uses slots as the map forbids it, else at once.
     pub fn take_map(&mut self, ticket: u64, map: SlotMap, drain: bool) {
         let before = std::mem::replace(&mut self.node.map, map.clone());
         self.owner.take_map(map);
@@ -228,7 +212,7 @@ impl Core {
             self.announce_moved(&before);
         }
         if self.consensus_level() > 0 && has_lost_slots(&before, &self.node.map) {
-            self.end_unconfirmed();
+            end_unconfirmed(&mut self.connections, &self.commands, &self.execs, &self.node);
         }
         match drain {
             true => self.assigning.begin(ticket, &self.node.map, self.coordination.next_number()),
@@ -274,7 +258,7 @@ impl Core {
         if before.changes && !now.changes {
             self.stop_tracking_at_nodes(conn);
             let client = ClientId { core: self.node.core, conn };
-            self.request_in_background(CoreRequest::Track { client, tracker: None }, Box::new(|_, _, _| {}));
+            self.ask(None, CoreRequest::Track { client, tracker: None });
         }
     }
 
@@ -287,6 +271,7 @@ impl Core {
             tracks_keys: session.tracking.is_some(),
             is_monitored: self.monitor.is_watched(),
             holds_commands: self.holding.holds_any(),
+            is_limited: self.holding.limiter.is_on,
             slots_paused: self.node.map.pause().is_some(),
             is_fenced: self.assigning.is_lapsed() || session.awaits_fence,
         }
@@ -325,25 +310,9 @@ impl Core {
         if !self.gate(index).holds_commands {
             return false;
         }
-        // This node may hold its clients' writes because it has something to write itself. Another node may
-        // hold its own writes until a script or transaction has published here.
-        let session = &self.connections[index].session;
-        let is_message = session.is_forwarded && spec.has(flag::PUBSUB);
-        let is_own = (session.is_own || is_message) && !self.holding.is_paused();
-        // If their commands were held, other nodes would take this one for dead. They log in as clients do,
-        // and ask for its id.
-        let of_nodes = [
-            "haypile-cluster",
-            "haypile-forwarded",
-            "haypile-registry",
-            "haypile-subscribers",
-            "haypile-transaction",
-        ];
-        let may_be_node = matches!(spec.name, "auth" | "info") && self.node.map.assigned().is_some();
-        if is_own || may_be_node || of_nodes.contains(&spec.name) {
-            return false;
-        }
-        self.holding.holds_back(self.connections[index].id, spec)
+        let Connection { id, session, .. } = &self.connections[index];
+        !self.holding.exempts(session, spec, self.node.map.assigned().is_some())
+            && self.holding.holds_back(*id, spec)
     }
 
     /// Shows a command to the clients that have sent MONITOR.
@@ -402,8 +371,8 @@ impl Core {
             && self.node.map.own().is_some()
             && let Some(index) = self.connections.by_id(conn)
         {
-            // The client's next messages may take other links to the other nodes, and must not overtake
-            // these.
+            // The client's next messages may take other links to the other nodes, and must not overtake the messages of
+            // this script or transaction.
             self.connections[index].barrier = true;
         }
         answer
@@ -419,7 +388,12 @@ impl Core {
             || self.retries.has_next()
             || self.owner.tasks.awaits_cores()
             || self.pubsub.has_unreported()
-            || self.distributed.has_work()
+            || self.has_woken_tasks()
+    }
+
+    #[inline]
+    pub(crate) fn has_woken_tasks(&self) -> bool {
+        self.tasks.has_woken() || !self.distributed.sessions.unserved.is_empty()
     }
 
     /// Whether something is waiting for time to pass, so that the next tick must come soon.
@@ -428,20 +402,19 @@ impl Core {
         stopping
             || self.holding.is_paused()
             || !self.assigning.is_quiet()
-            || self.coordination.has_delayed()
             || self.coordination.window.waiting() > 0
             || self.retries.has_delayed()
-            || self.scripts.has_delayed()
             || !self.waits.is_empty()
             || self.connections.awaits_output()
             || self.pubsub.holds_messages()
             || self.invalidations.any_behind()
-            || self.distributed.waits_for_time(self.owner.context.clock.monotonic_ms())
+            || self.tasks.waits_for_time(self.owner.context.clock.monotonic_ms())
             || self.owner.waits_for_time()
     }
 
     /// Delivers replies of this core's own commands that could not be answered at once.
     pub fn deliver(&mut self) {
+        self.owner.tasks.long_waits.own.drain(..).for_each(|wait| note_cause(&mut self.connections, wait));
         for finished in self.owner.tasks.take_finished() {
             let log_wait = LogWait { shard: finished.shard, lsn: finished.lsn };
             self.answer(finished.answer, (log_wait.lsn > Lsn::ZERO).then_some(log_wait));
@@ -460,11 +433,11 @@ impl Core {
         let (session, stats) = (&self.connections[index].session, &mut self.owner.context.stats);
         counts::note_forwarded_reply(&answer.reply, session, stats);
         let failed = counts::note_reply(&answer.reply, session, stats);
-        if may_be_large(&answer.reply, &self.node.config)
+        if may_be_large(&answer.reply, &self.timing)
             && let Some(timer) = self.connections[index].pending.timer(answer.seq)
         {
             let words = timer.words.clone();
-            self.logger(index).reply(&answer.reply, words);
+            self.logger(index).reply(answer.seq, &answer.reply, || words);
         }
         let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
         self.record_deferred(index, timer, failed);
@@ -514,7 +487,7 @@ impl Core {
         self.distributed.tick(&self.owner.context, &mut self.connections, &mut self.post);
         self.tick_listening(monotonic_ms);
         self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
-        self.assigning.end_stuck(monotonic_ms, &self.owner.context, &mut self.connections);
+        self.assigning.end_stuck(monotonic_ms, &self.owner, &mut self.connections);
         self.end_waits_to_write();
         self.end_timed_out_waits(monotonic_ms);
         if self.invalidations.any_behind() {
@@ -569,18 +542,23 @@ impl Core {
         let mut running = connections
             .filter(|of| Some(of.session.id) != pausing && !self.sleeps(of.id))
             .flat_map(|of| of.pending.running_here().chain(self.execs.trailing(of.id)));
-        // A task goes on when its client has disconnected.
-        self.coordination.writes()
-            || self.distributed.sessions.may_write()
+        self.check_write_guards();
+        // Commands on one shard hold no guard: each that hops or waits would pay for one, while pauses are rare. Their
+        // reserved replies stand for them, and so do their tasks, which go on when the client has disconnected. A reply
+        // counts from the start, so a new way to run a command is seen here unless it calls `note_runs_here` with None.
+        self.holding.has_guarded_writes()
             || self.owner.tasks.any(|call| call.command.spec.has(flag::WRITE))
-            || running.any(|name| self.may_write(name, except))
+            || running.any(|name| self.commands.may_write(name, except))
     }
 
-    /// Whether a command of this name may write, and has none of the flags `except`.
-    fn may_write(&self, name: &str, except: u32) -> bool {
-        let writes = |spec: &Spec| spec.may_replicate() && !spec.has(except);
-        let spec = self.commands.find(name.as_bytes()).map(|run| run.spec());
-        spec.is_none_or(|spec| writes(spec) || spec.subcommands.iter().any(writes))
+    pub(super) fn check_write_guards(&self) {
+        let is_guarded = self.holding.has_guarded_writes();
+        let is_found = || self.coordination.writes() || self.distributed.sessions.may_write();
+        invariant!(is_guarded || !is_found(), "every transaction that may write holds a guard");
+        invariant!(
+            !is_guarded || is_found() || self.coordination.has_requests(),
+            "no guard outlives its write"
+        );
     }
 
     /// Records a command that was answered at once.
@@ -665,13 +643,8 @@ impl Core {
 
     pub(super) fn logger(&mut self, index: ConnIndex) -> Logger<'_> {
         let (session, now_ms) = (&self.connections[index].session, self.owner.context.clock.now_ms());
-        Logger {
-            timing: &mut self.timing,
-            session,
-            config: &self.node.config,
-            next_id: &self.shared.next_slow_id,
-            now_ms,
-        }
+        let (next_id, recorder) = (&self.shared.next_slow_id, &self.owner.context.recorders.core);
+        Logger { timing: &mut self.timing, session, config: &self.node.config, next_id, recorder, now_ms }
     }
 
     pub fn handle_tracking(&mut self, message: messages::Tracking) {

@@ -1,89 +1,101 @@
 //! Responds to the requests that commands such as INFO, CLIENT LIST and CONFIG SET send to every core.
 
-use super::client::{counts, list};
+use super::client::{counts, limited, list, rights};
 use super::core::Core;
-use super::state::holding::{Holder, Pause};
-use super::{distributed, rights};
+use super::nodes::distributed;
+use super::run::holding::{Holder, Pause};
+use super::stats::observe;
 use crate::admin::config;
+use crate::request::node::Node;
+use haypile_base::config::Consistency;
+use haypile_base::error::ClientError;
 use haypile_base::metrics::commands::CommandStats;
-use haypile_base::metrics::latency::Event;
-use haypile_base::metrics::slow::CommandLog;
 use haypile_base::metrics::{CoreReport, CoreStats};
 use haypile_base::paging;
 use haypile_base::slot::CoreId;
-use haypile_commands::change::Parameters;
 use haypile_engine::scheduler::messages::{ClientFilter, CoreRequest, CoreResponse, Message};
 
 /// Responds to a request of the core or service thread `from`. Requests about keys go on to the shards.
 pub(super) fn handle_request(core: &mut Core, from: CoreId, ticket: u64, request: CoreRequest) {
-    let monotonic_ms = core.owner.context.clock.monotonic_ms();
-    let response = match request {
-        CoreRequest::ClientList(filter) => {
-            let is_blocked = |conn| core.is_blocked(conn);
-            CoreResponse::Clients(list::lines(&core.connections, &filter, monotonic_ms, is_blocked))
+    use CoreRequest::*;
+    use CoreResponse::{Clients, Done, Killed};
+    let now_ms = core.owner.context.clock.monotonic_ms();
+    let (mut response, is_blocked) = (Done, |conn| core.is_blocked(conn));
+    match request {
+        ClientList(filter) => response = Clients(list::lines(&core.connections, &filter, now_ms, is_blocked)),
+        ActiveClients { count } => {
+            response = Clients(list::active_lines(&core.connections, count, now_ms, is_blocked))
         }
-        CoreRequest::ActiveClients { count } => {
-            let is_blocked = |conn| core.is_blocked(conn);
-            CoreResponse::Clients(list::active_lines(&core.connections, count, monotonic_ms, is_blocked))
+        ClientKill { filter, by } => response = kill(core, &filter, by, now_ms),
+        ClientUnblock { client, error } => response = Killed(u64::from(core.unblock(client, error))),
+        ClientPause { until_ms, writes_only } => pause(core, until_ms, writes_only),
+        HoldWrites(hold) => response = core.hold_writes(Holder::Failover, hold),
+        HoldForBackup(hold) => response = core.hold_writes(Holder::Backup, hold),
+        Held { by } => response = held(core, by),
+        Events => response = CoreResponse::Events(Box::new(core.owner.context.events.clone())),
+        ResetEvents(events) => events.into_iter().for_each(|event| core.owner.context.events.reset(event)),
+        ExpireUntil(until_ms) => return core.owner.context.limit_expiry(until_ms, (from, ticket)),
+        WatchKeys { client, table, names, moves } => {
+            response = CoreResponse::KeysWatched(core.watch_keys(client, table, &names, moves))
         }
-        CoreRequest::ClientKill { filter, by } => kill(core, &filter, by, monotonic_ms),
-        CoreRequest::ClientUnblock { client, error } => {
-            CoreResponse::Killed(u64::from(core.unblock(client, error)))
+        RecoverTransactions(slots) => return distributed::events::recover(core, (from, ticket), slots),
+        AbortTransaction(id) => response = core.distributed.sessions.abort(id),
+        StopWatchingKeys(client) => core.owner.forget_watches(client),
+        Watch(connection) => core.monitor.add(connection),
+        TakeUsers { by } => take_users(core, by),
+        Record(recording) => response = observe::join(core, recording),
+        Configure => configure(core),
+        SetParameters(parameters) => response = set_parameters(&core.node, &parameters),
+        TakeParameters(values) => response = change_config(&core.node, || config::take(&core.node, &values)),
+        TakeFirstTable(copies, consistency) => response = take_first_table(&core.node, copies, consistency),
+        TableRates => response = CoreResponse::TableRates(core.node.table_rates()),
+        PurgeLogs { before } => response = CoreResponse::Count(core.owner.purge_logs(before)),
+        LogEnds => response = CoreResponse::LogEnds(core.owner.log_ends()),
+        Stats => response = CoreResponse::Stats(Box::new(stats_now(core))),
+        Report => response = CoreResponse::Report(Box::new(report_now(core))),
+        Slow { count } => response = CoreResponse::Slow(core.timing.slow.newest(count)),
+        ResetSlow => core.timing.slow.clear(),
+        CommandLog { log, count } => response = CoreResponse::Slow(core.timing.log(log).newest(count)),
+        ResetCommandLog(log) => core.timing.log(log).clear(),
+        ResetStats => reset_stats(core),
+        FindToTell(id) => {
+            response =
+                CoreResponse::Found(list::find_redirect_target(&mut core.connections, id, core.node.core))
         }
-        CoreRequest::ClientPause { until_ms, writes_only } => {
-            let until_ms = (until_ms > 0).then(|| core.owner.context.clock.monotonic_past(until_ms));
-            core.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
-            CoreResponse::Done
-        }
-        CoreRequest::HoldWrites(hold) => core.hold_writes(Holder::Failover, hold),
-        CoreRequest::HoldForBackup(hold) => core.hold_writes(Holder::Backup, hold),
-        CoreRequest::Held { by } => {
-            // A client that waits for its pause to take hold has nothing to wait for once that is over.
-            let is_over = by.is_some() && !core.holding.is_paused();
-            CoreResponse::Held { quiet: is_over || !core.has_writes(by), ends: core.owner.log_ends() }
-        }
-        CoreRequest::Events => CoreResponse::Events(Box::new(core.owner.context.events.clone())),
-        CoreRequest::ResetEvents(events) => reset_events(core, events),
-        CoreRequest::ExpireUntil(until_ms) => {
-            return core.owner.context.limit_expiry(until_ms, (from, ticket));
-        }
-        CoreRequest::WatchKeys { client, table, names, moves } => {
-            CoreResponse::KeysWatched(core.watch_keys(client, table, &names, moves))
-        }
-        CoreRequest::RecoverTransactions(slots) => {
-            return distributed::events::recover(core, (from, ticket), slots);
-        }
-        CoreRequest::AbortTransaction(id) => distributed::events::abort(core, id),
-        CoreRequest::StopWatchingKeys(client) => {
-            core.owner.forget_watches(client);
-            CoreResponse::Done
-        }
-        CoreRequest::Watch(connection) => {
-            core.monitor.add(connection);
-            CoreResponse::Done
-        }
-        CoreRequest::TakeUsers { by } => {
-            take_users(core, by);
-            CoreResponse::Done
-        }
-        CoreRequest::Configure => configure(core),
-        CoreRequest::SetParameters(parameters) => set_parameters(core, &parameters),
-        CoreRequest::TableRates => CoreResponse::TableRates(core.node.table_rates()),
-        CoreRequest::PurgeLogs { before } => CoreResponse::Count(core.owner.purge_logs(before)),
-        CoreRequest::LogEnds => CoreResponse::LogEnds(core.owner.log_ends()),
-        CoreRequest::Stats => CoreResponse::Stats(Box::new(stats_now(core))),
-        CoreRequest::Report => CoreResponse::Report(Box::new(report_now(core))),
-        CoreRequest::Slow { count } => CoreResponse::Slow(core.timing.slow.newest(count)),
-        CoreRequest::ResetSlow => reset_log(core, CommandLog::Slow),
-        CoreRequest::CommandLog { log, count } => CoreResponse::Slow(core.timing.log(log).newest(count)),
-        CoreRequest::ResetCommandLog(log) => reset_log(core, log),
-        CoreRequest::ResetStats => reset_stats(core),
-        CoreRequest::FindToTell(id) => {
-            CoreResponse::Found(list::find_redirect_target(&mut core.connections, id, core.node.core))
-        }
-        about_keys => return core.owner.request_about_keys((from, ticket), about_keys),
-    };
+        Keys { .. }
+        | KeysWithTags { .. }
+        | Scan(_)
+        | Range(_)
+        | Sweep(_)
+        | RandomKey { .. }
+        | DbSize { .. }
+        | CountKeys
+        | CountKeysInSlot { .. }
+        | KeysInSlot { .. }
+        | SlotSizes { .. }
+        | Keyspace
+        | TableSizes
+        | SlotBytes
+        | KeyEstimates
+        | Track { .. }
+        | EndMove { .. }
+        | TaggedKeys { .. } => return core.owner.request_about_keys((from, ticket), request),
+        Replication(_) => unreachable!("it goes only to the replication thread"),
+    }
     core.owner.context.respond((from, ticket), response);
+}
+
+fn set_parameters(node: &Node, parameters: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> CoreResponse {
+    let pairs: Vec<_> = parameters.iter().map(|(name, value)| (name.as_ref(), value.as_ref())).collect();
+    change_config(node, || config::change(node, &pairs))
+}
+
+fn take_first_table(node: &Node, copies: u16, consistency: Consistency) -> CoreResponse {
+    change_config(node, || {
+        let mut newest = node.newest_config();
+        *newest = newest.with_first_table(copies, consistency).into();
+        Ok(())
+    })
 }
 
 fn kill(core: &mut Core, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> CoreResponse {
@@ -91,45 +103,45 @@ fn kill(core: &mut Core, filter: &ClientFilter, by: u64, monotonic_ms: u64) -> C
     CoreResponse::Killed(list::kill(&mut core.connections, selected, by))
 }
 
-fn reset_log(core: &mut Core, log: CommandLog) -> CoreResponse {
-    core.timing.log(log).clear();
-    CoreResponse::Done
+fn pause(core: &mut Core, until_ms: u64, writes_only: bool) {
+    let until_ms = (until_ms > 0).then(|| core.owner.context.clock.monotonic_past(until_ms));
+    core.pause(until_ms.map(|until_ms| Pause { until_ms, writes_only }));
+}
+
+fn held(core: &mut Core, by: Option<u64>) -> CoreResponse {
+    // A client that waits for its pause to take hold has nothing to wait for once that is over.
+    let is_over = by.is_some() && !core.holding.is_paused();
+    CoreResponse::Held { quiet: is_over || !core.has_writes(by), ends: core.owner.log_ends() }
 }
 
 fn report_now(core: &mut Core) -> CoreReport {
     CoreReport { stats: stats_now(core), commands: core.timing.commands.clone(), times: core.owner.times() }
 }
 
-fn reset_events(core: &mut Core, events: Vec<Event>) -> CoreResponse {
-    events.into_iter().for_each(|event| core.owner.context.events.reset(event));
-    CoreResponse::Done
-}
-
-fn reset_stats(core: &mut Core) -> CoreResponse {
+fn reset_stats(core: &mut Core) {
     counts::forget_commands(&mut core.connections);
     core.owner.reset_stats();
     core.node.non_atomic_writes.reset();
     core.timing.commands = CommandStats::default();
-    CoreResponse::Done
 }
 
-fn set_parameters(core: &Core, parameters: &Parameters) -> CoreResponse {
-    if core.node.core != CoreId(0) {
+fn change_config(node: &Node, change: impl FnOnce() -> Result<(), ClientError>) -> CoreResponse {
+    if node.core != CoreId(0) {
         return CoreResponse::Done;
     }
-    let pairs: Vec<_> = parameters.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-    match config::change(&core.node, &pairs) {
+    match change() {
         Ok(()) => CoreResponse::Done,
         Err(error) => CoreResponse::Replication(error.into()),
     }
 }
 
-fn configure(core: &mut Core) -> CoreResponse {
+fn configure(core: &mut Core) {
     let config = core.node.newest_config().clone();
     for shard in core.owner.local.shards_mut() {
         shard.set_fsync(config.appendfsync);
     }
-    core.owner.context.disk.configure(&config);
+    core.owner.configure(&config);
+    core.timing.configure(&config, core.owner.context.recorders.core.is_on());
     paging::with_conditions(|of| of.setting = config.sorted_set_pages);
     core.connections.memory.set_max_bytes(config.maxmemory_clients.bytes(config.memory_budget));
     core.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
@@ -148,8 +160,8 @@ fn configure(core: &mut Core) -> CoreResponse {
         core.post.send(core.node.replication_lane(), Message::Configured(config.clone()));
     }
     core.node.config = config;
+    limited::configure(core);
     take_users(core, 0);
-    CoreResponse::Done
 }
 
 /// Gives all connections the rights that their users have now.

@@ -13,7 +13,7 @@ pub enum LaneMessage {
     Connection(Box<Moving>),
 }
 
-/// A quiet connection between two rings.
+/// A quiet connection that has left one thread's socket ring, and is on its way to another thread.
 pub struct Moving {
     pub(super) fd: OwnedFd,
     pub(super) connection: Connection,

@@ -2,8 +2,11 @@
 //! the end of the turn.
 
 use super::lane::{LaneMessage, Moving};
-use haypile_base::slot::CoreId;
+use super::nodes::links::{Links, Purpose};
 use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{CoreId, ShardId};
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::messages::waiting::{BlockedUpdate, Waiting};
 use haypile_engine::scheduler::messages::{Answer, Call, Calls, ClientId, Message, Tracking};
 use haypile_io::runtime::lanes::Lanes;
 use std::collections::VecDeque;
@@ -23,6 +26,7 @@ pub struct Post {
     congested: Vec<bool>,
     /// By core: invalidations for its clients were dropped because its lane was full.
     missed_invalidations: Vec<bool>,
+    pub(crate) links: Links,
 }
 
 impl Post {
@@ -34,6 +38,7 @@ impl Post {
             own: VecDeque::new(),
             calls: (0..cores).map(|_| None).collect(),
             departing: Vec::new(),
+            links: Links::default(),
             congested: vec![false; usize::from(cores)],
             missed_invalidations: vec![false; usize::from(cores)],
         }
@@ -68,8 +73,20 @@ impl Post {
 
     /// Makes the replication thread connect a link of this core to another node.
     pub fn connect(&mut self, link: u64, peer: Arc<Peer>) {
-        // Its lane is behind those of the cores and the admin port.
+        // The replication thread's lane comes after those of the cores and the admin port.
         self.send(CoreId(self.cores + 1), Message::Connect { core: self.core, link, peer });
+    }
+
+    pub(crate) fn open_link(&mut self, purpose: Purpose, peer: &Arc<Peer>) -> u64 {
+        let link = self.links.add(purpose);
+        self.connect(link, peer.clone());
+        link
+    }
+
+    /// Tells a shard about the blocked command of a connection.
+    pub(crate) fn tell_shard(&mut self, map: &SlotMap, shard: ShardId, conn: u64, news: BlockedUpdate) {
+        let client = ClientId { core: self.core, conn };
+        self.send(map.owner(shard), Message::Waiting(Waiting::Tell { client, shard, news }));
     }
 
     /// Whether the lane to this core is full: then no command is to start that needs it.

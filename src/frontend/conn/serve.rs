@@ -4,16 +4,17 @@
 //! The core owns all of its state: nothing is shared or locked except what `Shared` holds.
 
 use super::accept::Listeners;
+use super::checks;
 use super::client::affinity::MoveBudget;
 use super::client::backpressure::MemoryWaits;
 use super::client::connection::{ConnIndex, Connection};
-use super::client::counts;
-use super::client::encrypted;
+use super::client::{counts, encrypted, fairness, limited};
 use super::core::Core;
-use super::distributed;
-use super::forward::subscribers;
 use super::lane::LaneMessage;
-use super::timing::Stages;
+use super::nodes::{distributed, subscribers};
+use super::stats::observe;
+use super::stats::timing::Stages;
+use haypile_base::clock::Moment;
 use haypile_base::error::Fault;
 use haypile_base::knobs::{self, Knob};
 use haypile_base::limits;
@@ -21,6 +22,7 @@ use haypile_base::metrics::TurnStage;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::short_command;
 use haypile_base::slot::CoreId;
+use haypile_base::util::time_slice::TimeSlice;
 use haypile_commands::program::registry;
 use haypile_engine::scheduler::prefetch::{self, Prefetch};
 use haypile_io::runtime::doorbell::Doorbell;
@@ -76,12 +78,12 @@ impl Serving {
     pub fn run(mut self, mut links: Links) -> Result<(), Fault> {
         let ring_failed = |error| Fault::new("the socket ring", error);
         let (mut events, mut waiting, mut idle_check_ms) = (Vec::new(), VecDeque::new(), 0);
+        let (replication_lane, mut records_first) = (usize::from(self.core.node.replication_lane().0), false);
         // No core comes here before all have recovered their shards.
         if self.core.node.core == CoreId(0) {
             supervisor::notify(supervisor::READY);
         }
-        self.core.distributed.tasks.doorbell =
-            Some(links.doorbells[usize::from(self.core.node.core.0)].clone());
+        self.core.tasks.doorbell = Some(links.doorbells[usize::from(self.core.node.core.0)].clone());
         loop {
             let mut stages = Stages::begin();
             self.ring.turn(&mut events).map_err(ring_failed)?;
@@ -93,24 +95,16 @@ impl Serving {
             }
             waiting.extend(events.drain(..));
             let mut busy = !waiting.is_empty();
-            let (mut ticked, mut received, mut prefetched) = (false, 0, 0);
-            while received < limits::RECEIVED_PER_TURN_MAX_BYTES && !waiting.is_empty() {
-                if prefetched == 0 {
-                    prefetched = self.look_ahead(&waiting);
-                }
-                prefetched -= 1;
-                let Some(event) = waiting.pop_front() else { break };
-                ticked |= matches!(event, RingEvent::Tick);
-                if let RingEvent::Received { data, .. } = &event {
-                    received += data.len();
-                }
-                self.event(event).map_err(ring_failed)?;
-            }
+            let (began, starved) = (Moment::now(), self.core.connections.starved_count());
+            // A primary's records are applied at the end of a turn. A read that has come with them should see them.
+            records_first = !records_first && links.lanes.waiting_from(replication_lane);
+            let ticked = !records_first && self.take_events(&mut waiting, began).map_err(ring_failed)?;
             self.core.owner.end_batches();
             self.core.note_client_memory();
             busy |= self.take_messages(&mut links)?;
             self.core.start_waiting_reads();
             busy |= self.core.retry_runnable();
+            busy |= fairness::retry_starved(&mut self.core, starved, began);
             if ticked {
                 self.tick(&mut idle_check_ms)?;
             }
@@ -141,10 +135,39 @@ impl Serving {
         }
     }
 
+    /// Handles the events that fit a turn, and leaves the others. Returns whether a tick was among them.
+    fn take_events(&mut self, waiting: &mut VecDeque<RingEvent>, began: Moment) -> std::io::Result<bool> {
+        let (mut ticked, mut received, mut prefetched) = (false, 0, 0);
+        let (mut slice, mut deferred) = (TimeSlice::begin(began), fairness::Deferred::default());
+        while !waiting.is_empty() {
+            if prefetched == 0 {
+                prefetched = self.look_ahead(waiting);
+            }
+            prefetched -= 1;
+            let Some(event) = waiting.pop_front() else { break };
+            let Some(event) = deferred.offer(event, &self.core) else { continue };
+            ticked |= matches!(event, RingEvent::Tick);
+            if let RingEvent::Received { data, .. } = &event {
+                received += data.len();
+            }
+            self.event(event)?;
+            let is_full = received >= limits::RECEIVED_PER_TURN_MAX_BYTES;
+            if !deferred.is_turn_over && (is_full || slice.is_over(self.core.timing.last_moment())) {
+                (deferred.is_turn_over, received) = (true, 0);
+            } else if is_full {
+                break;
+            }
+        }
+        deferred.events.into_iter().rev().for_each(|event| waiting.push_front(event));
+        Ok(ticked)
+    }
+
     /// `idle_check_ms`: when connections are next checked for being idle.
     fn tick(&mut self, idle_check_ms: &mut u64) -> Result<(), Fault> {
+        limited::retry_due(&mut self.core);
         self.core.owner.tick()?;
         self.core.tick();
+        observe::tick(&mut self.core);
         let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
         if monotonic_ms >= *idle_check_ms {
             *idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
@@ -155,7 +178,7 @@ impl Serving {
     }
 
     fn sleep(&mut self, links: &Links) -> std::io::Result<()> {
-        if self.core.waits_for_time() {
+        if self.core.waits_for_time() || self.core.holding.limiter.has_waiting() {
             self.ring.tick_soon()?;
         }
         self.ring.prepare_sleep();
@@ -169,9 +192,7 @@ impl Serving {
             return Ok(());
         }
         if knobs::are_on() {
-            let Core { connections, owner, .. } = &self.core;
-            let monotonic_ms = owner.context.clock.monotonic_ms();
-            connections.check_idle(|shard| owner.shard(shard).acknowledgeable(monotonic_ms));
+            checks::before_sleep(&self.core);
         }
         self.ring.sleep()
     }
@@ -190,6 +211,9 @@ impl Serving {
             prefetched += 1;
             let RingEvent::Received { socket, data } = event else { continue };
             let Some(index) = connections.by_socket(*socket) else { continue };
+            if data.len() >= limits::pacing::SMALL_REQUEST_BYTES {
+                continue;
+            }
             let (of, bytes, begin) = (connections[index].session.table, self.ring.bytes(data), spans.len());
             let is_one = short_command(bytes, &mut spans) == Some(bytes.len()) && spans.len() > begin + 1;
             if is_one && *table.get_or_insert(of) == of {
@@ -244,7 +268,10 @@ impl Serving {
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
                 Some(index) if error.is_none() => self.half_closed(index),
-                Some(index) => self.close(index)?,
+                Some(index) => {
+                    fairness::run_rest(&mut self.core, index);
+                    self.close(index)?;
+                }
                 None => self.ring.close(socket)?,
             },
             RingEvent::AcceptFailed { error, .. } => {
@@ -351,12 +378,12 @@ impl Serving {
                 && !self.core.holding.is_held(connection.id)
                 && monotonic_ms.saturating_sub(connection.session.last_command_ms) > timeout_s * 1000
         };
-        let idle = self.core.connections.iter().filter(|(_, connection)| idle(connection));
-        let (stuck, idle): (Vec<_>, Vec<_>) = idle
-            .map(|(index, connection)| (index, connection.socket))
-            .partition(|(_, socket)| self.ring.sending(*socket));
-        self.core.connections.close_gracefully(idle.into_iter().map(|(index, _)| index).collect());
-        for (index, socket) in stuck {
+        for index in self.core.connections.select(idle) {
+            let socket = self.core.connections[index].socket;
+            if !self.ring.sending(socket) {
+                self.core.connections.close_gracefully(vec![index]);
+                continue;
+            }
             // A client that slowly reads a long reply is not idle.
             if self.ring.last_sent(socket).is_ok_and(|ago| ago > Duration::from_secs(timeout_s)) {
                 self.core.connections.close_now(index);
@@ -370,10 +397,9 @@ impl Serving {
         if !core.shared.stopping.load(Ordering::Acquire) {
             return Ok(false);
         }
-        // The shutdown does not wait for DEBUG SLEEP. This is repeated each turn, since a transaction may
-        // contain another one.
-        core.answer_delayed(u64::MAX);
         let Some(stopping) = &mut self.stopping else {
+            // The shutdown does not wait for DEBUG SLEEP.
+            core.answer_delayed(u64::MAX);
             if core.node.core == CoreId(0) {
                 supervisor::notify(supervisor::STOPPING);
             }
@@ -390,9 +416,7 @@ impl Serving {
             let is_emptied = core.node.map.assigned().is_some_and(|assigned| assigned.own().is_empty());
             let is_client =
                 |of: &Connection| of.session.link.is_none() && !(of.session.is_forwarded && is_emptied);
-            let clients = core.connections.iter().filter(|(_, connection)| is_client(connection));
-            let clients = clients.map(|(index, _)| index).collect();
-            core.connections.close_gracefully(clients);
+            core.connections.close_gracefully(core.connections.select(is_client));
             return Ok(false);
         };
         let is_late = Instant::now() >= stopping.by;
@@ -405,7 +429,7 @@ impl Serving {
         }
         if !stopping.flushing {
             let quiet = core.coordination.is_empty()
-                && !core.distributed.sessions.may_write()
+                && !core.holding.has_guarded_writes()
                 && core.owner.is_quiet()
                 && core.owner.is_stable()
                 && core.connections.iter().all(|(_, connection)| connection.pending.is_empty());

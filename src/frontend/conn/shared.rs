@@ -1,7 +1,8 @@
-//! What all cores of the process share: flags and counters, nothing that is locked.
+//! What all cores of the process share: flags and counters, nothing that a command on keys locks.
 
 use super::client::memory::NodeBuffers;
-use super::state::awaited::AwaitedKeys;
+use super::run::awaited::AwaitedKeys;
+use crate::request::hot_keys::HotKeys;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use tracing::level_filters::LevelFilter;
@@ -28,6 +29,7 @@ pub struct Shared {
     /// Number of keys that clients cache (CLIENT TRACKING), on all cores.
     pub tracked_keys: Arc<AtomicUsize>,
     pub(super) awaited: AwaitedKeys,
+    pub(super) hot_keys: HotKeys,
     pub(super) buffers: Arc<NodeBuffers>,
     /// File descriptors from this number on are reserved for files.
     pub fd_max: u64,
@@ -49,6 +51,7 @@ impl Shared {
             clients: AtomicUsize::new(0),
             tracked_keys: Arc::default(),
             awaited: AwaitedKeys::default(),
+            hot_keys: HotKeys::default(),
             buffers: Arc::default(),
             fd_max,
             quiet: (0..cores).map(|_| AtomicBool::new(false)).collect(),

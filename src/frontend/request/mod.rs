@@ -7,7 +7,9 @@
 pub mod acl_log;
 pub mod client_line;
 pub mod compute;
+pub(crate) mod cores;
 pub(crate) mod forwarded_writes;
+pub(crate) mod hot_keys;
 pub mod large_command;
 pub mod multi_shard;
 pub mod node;

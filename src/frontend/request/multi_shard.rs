@@ -12,12 +12,12 @@ use super::route;
 use bytes::Bytes;
 use haypile_base::error::{Again, ClientError};
 use haypile_base::knobs::Knob;
-use haypile_base::limits;
 use haypile_base::metrics::LookUps;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Assignment;
 use haypile_base::slot::{ShardId, TableId, set};
+use haypile_base::{invariant, limits};
 use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{
@@ -397,6 +397,11 @@ impl MultiShardTransaction {
     }
 
     fn acquire(&self, participant: &Participant, wait: bool) -> Step {
+        invariant!(
+            !wait || self.participants.iter().all(|of| !of.held || of.shard < participant.shard),
+            "a transaction waits for latches only in ascending order of shards: {:?}",
+            self.phase
+        );
         Step::Acquire {
             gather: self.id,
             shard: participant.shard,
@@ -502,6 +507,10 @@ impl MultiShardTransaction {
         if self.comes_too_late(context) {
             return self.refuse(send);
         }
+        invariant!(
+            self.participants.iter().all(|of| of.held),
+            "a command runs with the latches of all shards"
+        );
         let fetched = std::mem::take(&mut self.fetched);
         if let Some((before, now)) = self.roles.as_mut().zip(context.map.assigned())
             && !Arc::ptr_eq(&std::mem::replace(before, now.clone()), now)

@@ -1,6 +1,7 @@
 //! What each core knows of its node: configuration, slot map, rates. Every core has its own copy and changes
 //! only that one.
 
+use super::hot_keys::HotKeys;
 use super::non_atomic::NonAtomicWrites;
 use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
@@ -9,6 +10,7 @@ use haypile_base::slot::assignment::Role;
 use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::{CoreId, Slot, SlotHash, TableId};
 use haypile_base::util::latest::LatestCopy;
+use haypile_base::util::locked;
 use haypile_commands::pubsub::audience::Audience;
 use haypile_engine::routing::cluster_view::ClusterView;
 use haypile_engine::routing::topology::SlotMap;
@@ -21,7 +23,7 @@ use haypile_storage::checkpoint::status::Saves;
 use haypile_storage::store::row::Kind;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A core as cluster clients see it: a node with its own port.
 #[derive(Clone, Debug)]
@@ -67,6 +69,7 @@ pub struct Node {
     pub(crate) slot_copies: Option<Arc<SlotCopies>>,
     slot_copies_version: u64,
     pub(crate) non_atomic_writes: Arc<NonAtomicWrites>,
+    pub(crate) hot_keys: HotKeys,
     /// None: nothing is shared with a replication thread.
     pub published: Option<Arc<Published>>,
     /// Backups of this node. Shared by all cores.
@@ -94,6 +97,7 @@ impl Node {
             slot_copies: None,
             slot_copies_version: 0,
             non_atomic_writes: Arc::default(),
+            hot_keys: HotKeys::default(),
             published: None,
             core: setup.core,
             cores: setup.cores,
@@ -127,7 +131,7 @@ impl Node {
 
     /// What CONFIG SET changes. Each core then takes it as its `config`.
     pub fn newest_config(&self) -> MutexGuard<'_, Arc<Config>> {
-        self.newest_config.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.newest_config)
     }
 
     #[must_use]

@@ -4,7 +4,10 @@ use super::forwarded_writes::ForwardedWrites;
 use super::tracking::Tracking;
 use super::transaction::Transaction;
 use bytes::Bytes;
+use haypile_base::audit::{self, Author, Subject};
+use haypile_base::error::ClientError;
 use haypile_base::limits;
+use haypile_base::meter::Account;
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::slot::assignment::Peer;
@@ -98,8 +101,24 @@ pub struct Session {
     pub follower_extras: Extras,
     /// What a Redis that is about to become a replica has said of itself.
     pub redis_peer: Option<Box<RedisPeer>>,
+    pub(crate) limited: Option<Box<Limited>>,
     pub written: Written,
     pub transaction: Transaction,
+}
+
+/// The state of a connection under `client_limits`.
+#[derive(Default)]
+pub(crate) struct Limited {
+    /// For its table and for its user.
+    pub accounts: [Option<Account>; 2],
+    /// What `Session::commands` was when a command was charged. One that cannot start comes again with that number.
+    pub charged: Option<u64>,
+    /// The error that its next command gets, and whether the connection is closed then.
+    pub refusal: Option<(ClientError, bool)>,
+    /// A command that counts has run, and its reply may be unsent.
+    pub awaits_reply: bool,
+    /// When its next command is looked at again, by the monotonic clock.
+    pub due_ms: u64,
 }
 
 /// What a connection receives in addition to its replies: MONITOR lines, pub/sub messages and invalidations.
@@ -182,6 +201,21 @@ impl Session {
         }
     }
 
+    pub(crate) fn author(&self) -> Author {
+        Author::new(&self.user.name, &self.addr)
+    }
+
+    /// Records a command that begins, if it is FLUSHALL or FLUSHDB.
+    #[inline]
+    pub(crate) fn audit_flush(&self, command: &str, table: Option<TableId>) {
+        match audit::flush(command, table) {
+            // The node of the client has made the event.
+            Some(what) if self.is_forwarded => self.author().log(&format!("{what} for a client of its own")),
+            Some(what) => self.author().record(Subject::Keys, &what),
+            None => {}
+        }
+    }
+
     pub fn is_on_unix_socket(&self) -> bool {
         // No other client has this port.
         !self.is_own && self.addr.ends_with(":0")
@@ -231,43 +265,32 @@ impl Session {
             follower_host: None,
             follower_extras: Extras::default(),
             redis_peer: None,
+            limited: None,
             written: Written::default(),
             transaction: Transaction::default(),
         }
     }
 
+    /// A session with the rights of the node itself.
+    fn trusted(id: u64, addr: String, laddr: String, monotonic_ms: u64) -> Session {
+        Session { authenticated: true, user: User::itself(), ..Session::new(id, addr, laddr, monotonic_ms) }
+    }
+
     /// A session for the connection through which a Redis primary sends its writes.
     pub fn of_primary(id: u64, addr: String, monotonic_ms: u64) -> Session {
-        Session {
-            authenticated: true,
-            user: User::itself(),
-            is_primary: true,
-            ..Session::new(id, addr.clone(), addr, monotonic_ms)
-        }
+        Session { is_primary: true, ..Session::trusted(id, addr.clone(), addr, monotonic_ms) }
     }
 
     /// A session for a connection through which this node changes its own keys, as a client would.
     pub fn of_this_node(id: u64, monotonic_ms: u64) -> Session {
         let name = Bytes::from_static(b"slotsmgrt");
-        Session {
-            authenticated: true,
-            user: User::itself(),
-            is_own: true,
-            name,
-            ..Session::new(id, "self:0".into(), "self:0".into(), monotonic_ms)
-        }
+        Session { is_own: true, name, ..Session::trusted(id, "self:0".into(), "self:0".into(), monotonic_ms) }
     }
 
     /// A session for a core's link to another node.
     pub fn of_link(id: u64, link: u64, peer: String, monotonic_ms: u64) -> Session {
         let (laddr, name) = ("self:0".into(), Bytes::from_static(b"forward"));
-        Session {
-            authenticated: true,
-            user: User::itself(),
-            link: Some(link),
-            name,
-            ..Session::new(id, peer, laddr, monotonic_ms)
-        }
+        Session { link: Some(link), name, ..Session::trusted(id, peer, laddr, monotonic_ms) }
     }
 
     /// Logs the connection in as the default user, if that needs no password.

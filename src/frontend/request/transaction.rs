@@ -3,8 +3,8 @@
 use super::Run;
 use bytes::Bytes;
 use haypile_base::resp::args::{Args, Span};
-use haypile_base::slot::TableId;
-use haypile_commands::program::block::{Block, WatchedKey};
+use haypile_base::slot::{ShardId, TableId};
+use haypile_commands::program::block::{Block, Mark, WatchedKey};
 
 /// A connection's transaction.
 #[derive(Default)]
@@ -17,6 +17,11 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    /// It has commands, and none was refused.
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| !queue.is_empty() && !queue.failed)
+    }
+
     /// The keys of a WATCH that are not watched yet, each once.
     pub(crate) fn not_watched(&self, table: TableId, watch: &Args<'_>) -> Vec<Bytes> {
         let mut names: Vec<Bytes> = watch.iter(1).map(Bytes::copy_from_slice).collect();
@@ -25,6 +30,18 @@ impl Transaction {
         names.retain(|name| !self.watched.iter().any(|key| key.table == table && key.name == *name));
         names
     }
+}
+
+/// No shard has this mark, so a key that has it counts as changed.
+pub(crate) fn changed_mark() -> Mark {
+    Mark { shard: ShardId(u16::MAX), ..Mark::default() }
+}
+
+/// The marks of `count` watched keys, from what each core has found. A key that none has found has moved meanwhile.
+pub(crate) fn marks(count: usize, by_core: Vec<Vec<(usize, Mark)>>) -> Vec<Mark> {
+    let mut marks = vec![changed_mark(); count];
+    by_core.into_iter().flatten().for_each(|(at, mark)| marks[at] = mark);
+    marks
 }
 
 /// Commands that wait for EXEC.

@@ -2,6 +2,7 @@
 
 use super::health::is_silent;
 use super::login::why_disabled;
+use super::tolerance;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_cluster::balance::Balancer;
@@ -12,6 +13,7 @@ use haypile_cluster::map::{AddedTable, FIRST, Map, ReplicaGroup};
 use haypile_cluster::overview::{Overview, SeenNode};
 use haypile_cluster::presence::all_events;
 use haypile_cluster::registry::Found;
+use haypile_cluster::tolerance::Tolerances;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -20,24 +22,31 @@ struct ClusterPage<'o> {
     overview: &'o Overview,
     /// None: the registry was not read yet, or cannot be understood.
     known: Option<Inventory>,
+    tolerances: Tolerances,
     now_ms: u64,
 }
 
 pub fn json(overview: &Overview, now_ms: u64) -> Value {
-    let page = ClusterPage { overview, known: Inventory::read(&overview.found).ok(), now_ms };
+    let tolerances = tolerance::of(overview, now_ms).unwrap_or_default();
+    let page = ClusterPage { overview, known: Inventory::read(&overview.found).ok(), tolerances, now_ms };
     let mut ranges: Vec<(_, &SlotSet)> = overview.map.iter().flat_map(Map::groups).collect();
     ranges.sort_by_key(|(group, slots)| (group.table, slots.first()));
     json!({
         "name": overview.cluster,
         "age_ms": page.ago(overview.made_ms),
         "copies": overview.table.copies,
-        "consistency": overview.table.consistency,
+        "consistency": overview.map.iter().fold(&*overview.table.consistency, |word, map| map.consistency_shown(FIRST, word)),
         "nodes": overview.nodes.iter().map(|seen| page.node(seen)).collect::<Vec<_>>(),
         "tables": page.tables(),
         "slots": ranges.into_iter().map(|(group, slots)| page.range(group, slots)).collect::<Vec<_>>(),
         "moves": page.moves(),
         "reports": page.reports(),
-        "registry": {"ago_ms": overview.read_ms.map(|at_ms| page.ago(at_ms)), "error": overview.read_error},
+        "registry": {
+            "ago_ms": overview.read_ms.map(|at_ms| page.ago(at_ms)),
+            "error": overview.read_error,
+            "voters": page.tolerances.voters,
+            "may_fail": tolerance::json(page.tolerances.registry),
+        },
         "no_orders": why_disabled(),
     })
 }
@@ -100,9 +109,10 @@ impl ClusterPage<'_> {
                 "layout": map.map(|map| map.layout(number).word()),
                 "single": map.is_some_and(|map| map.is_single(number)),
                 "copies": copies,
-                "consistency": consistency,
+                "consistency": map.map_or(consistency, |map| map.consistency_shown(number, consistency)),
                 "password": password,
                 "bytes": self.bytes(number),
+                "may_fail": tolerance::json(self.tolerances.table(number)),
             })
         };
         let added =

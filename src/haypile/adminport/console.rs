@@ -27,6 +27,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/orders.js", SCRIPT, include_str!("console/orders.js")),
     ("/slots.js", SCRIPT, include_str!("console/slots.js")),
     ("/tables.js", SCRIPT, include_str!("console/tables.js")),
+    ("/top.js", SCRIPT, include_str!("console/top.js")),
     ("/totals.js", SCRIPT, include_str!("console/totals.js")),
     ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];

@@ -38,8 +38,7 @@ const FIGURES: [Figure; 9] = [
 
 pub fn samples(page: &mut Page, report: &DamageReport) {
     for (name, kind, help, figure) in FIGURES {
-        page.family(name, kind, help);
-        page.sample(name, &[], figure(report));
+        page.single(name, kind, help, figure(report));
     }
 }
 

@@ -2,11 +2,12 @@
 
 use super::disks::DiskFigures;
 use super::node::Node;
+pub use super::tolerance::is_silent;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_cluster::damage::{DamagedCopies, Findings};
 use haypile_cluster::map::{Map, nodes_for};
-use haypile_cluster::member::LEASE_GRANT_MS;
 use haypile_cluster::overview::{Overview, SeenNode};
+use haypile_cluster::registry::NO_QUORUM;
 use haypile_engine::scheduler::damage::DamageReport;
 use haypile_replication::archive::status::Activity;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
@@ -77,11 +78,6 @@ struct AffectedSlots {
     lost: usize,
 }
 
-/// Whether a node was not heard for so long that others may take its place.
-pub fn is_silent(seen: &SeenNode, now_ms: u64) -> bool {
-    seen.heard_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= LEASE_GRANT_MS)
-}
-
 /// The health of a cluster as one of its nodes sees it.
 pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     let age = |seen: &SeenNode| seen.heard_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
@@ -89,8 +85,7 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     let there = overview.nodes.len() - silent.len();
     let mut problems = Vec::new();
     if let Some(why) = &overview.read_error {
-        let doing =
-            "Clients notice nothing. Until it is back, only nodes that can reach it choose new primaries.";
+        let doing = "Until it is back, the slots of a node that fails get no new primary.";
         let what = format!("The registry does not answer: {why}");
         let for_ms = overview.read_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
         problems.push(Problem { for_ms, ..problem("registry".into(), State::Warning, what, doing) });
@@ -117,7 +112,11 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     }
     for seen in &silent {
         let left = left.remove(&*seen.id).unwrap_or_default();
-        problems.push(Problem { for_ms: age(seen), ..of_silent(seen, &left) });
+        let mut problem = Problem { for_ms: age(seen), ..of_silent(seen, &left) };
+        if left.replaced > 0 && overview.read_error.as_ref().is_some_and(|why| why.starts_with(NO_QUORUM)) {
+            problem.doing = "Its slots get no new primary until the registry has a quorum.".into();
+        }
+        problems.push(problem);
     }
     let mut unserved: usize = silent.iter().filter_map(|seen| wanted.get(&*seen.id)).sum();
     for seen in overview.nodes.iter().filter(|seen| is_there(&seen.id)) {
@@ -321,6 +320,13 @@ pub fn of_node(node: &Node, in_cluster: bool, steady_ms: u64) -> Health {
         };
         let what = format!("The archive {what}: {why}");
         problems.push(problem(format!("archive {part:?}"), State::Warning, what, doing));
+    }
+    for (kind, why) in
+        node.archived.of_cluster.iter().filter_map(|(kind, (_, why))| Some((kind, why.as_ref()?)))
+    {
+        let (what, doing) =
+            (format!("The cluster is not backed up ({kind}): {why}"), "The nodes keep trying.");
+        problems.push(problem(format!("cluster {kind}"), State::Warning, what, doing));
     }
     let worst = problems.iter().max_by_key(|problem| problem.state);
     let sentence = worst.map_or("This node works.", |problem| &problem.what).to_owned();

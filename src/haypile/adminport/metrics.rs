@@ -1,7 +1,8 @@
 //! The `/metrics` page: names and help texts of all metrics, and where their values come from.
 
 use super::page::{Kind, Page};
-use super::{damage, disks, process};
+use super::{damage, disks, limited, process, tolerance};
+use haypile_base::clock::boot_ms;
 use haypile_base::limits::MemoryBudget;
 use haypile_base::metrics::commands::CommandStat;
 use haypile_base::metrics::shard::ShardStats;
@@ -225,7 +226,11 @@ pub fn page(facts: &Facts, reports: &[CoreReport]) -> String {
     node(&mut page, facts, reports);
     replication(&mut page, facts);
     archive(&mut page, facts);
+    limited::samples(&mut page);
     damage::samples(&mut page, &facts.replication.damage());
+    if let Some(overview) = facts.overview.as_ref().and_then(|overview| overview.look()) {
+        tolerance::samples(&mut page, &overview, boot_ms());
+    }
     disks::samples(&mut page, &disks::figures(&facts.disks, reports));
     for (name, kind, help, figure) in CORE {
         page.family(name, *kind, help);
@@ -257,9 +262,8 @@ fn node(page: &mut Page, facts: &Facts, reports: &[CoreReport]) {
     for (line, bytes) in memory_used(facts, reports) {
         page.sample("haypile_memory_used_bytes", &[("line", &line)], bytes);
     }
-    let name = "process_start_time_seconds";
-    page.family(name, Kind::Gauge, "When the process started, since the epoch.");
-    page.sample(name, &[], facts.started_ms as f64 / 1e3);
+    let help = "When the process started, since the epoch.";
+    page.single("process_start_time_seconds", Kind::Gauge, help, facts.started_ms as f64 / 1e3);
     process::samples(page);
 }
 
@@ -280,23 +284,19 @@ pub fn memory_used(facts: &Facts, reports: &[CoreReport]) -> [(&'static str, u64
 
 fn replication(page: &mut Page, facts: &Facts) {
     let status = facts.replication.snapshot().clone();
-    page.family("haypile_published_records", Kind::Gauge, "Records of the logs that replicas may have.");
-    page.sample("haypile_published_records", &[], status.offset);
-    page.family("haypile_copies_begun_total", Kind::Counter, "Copies of slots begun for replicas.");
-    page.sample("haypile_copies_begun_total", &[], status.copies_begun);
+    let help = "Records of the logs that replicas may have.";
+    page.single("haypile_published_records", Kind::Gauge, help, status.offset);
+    let help = "Copies of slots begun for replicas.";
+    page.single("haypile_copies_begun_total", Kind::Counter, help, status.copies_begun);
     let help = "Of these, the ones read together with one that had begun before.";
-    page.family("haypile_copies_joined_total", Kind::Counter, help);
-    page.sample("haypile_copies_joined_total", &[], status.copies_joined);
+    page.single("haypile_copies_joined_total", Kind::Counter, help, status.copies_joined);
     let help = "Records that were kept and dropped because this node's primary did not have them.";
-    page.family("haypile_dropped_records_total", Kind::Counter, help);
-    page.sample("haypile_dropped_records_total", &[], status.dropped_records);
+    page.single("haypile_dropped_records_total", Kind::Counter, help, status.dropped_records);
     let help = "Keys fetched from this node's primary because only they differed from what this node had.";
-    page.family("haypile_rewound_keys_total", Kind::Counter, help);
-    page.sample("haypile_rewound_keys_total", &[], status.rewound_keys);
-    page.family("haypile_followers", Kind::Gauge, "Replicas of this node.");
-    page.sample("haypile_followers", &[], status.followers.len());
-    page.family("haypile_captures", Kind::Gauge, "Captures that read this node's logs: no replicas.");
-    page.sample("haypile_captures", &[], status.captures.len());
+    page.single("haypile_rewound_keys_total", Kind::Counter, help, status.rewound_keys);
+    page.single("haypile_followers", Kind::Gauge, "Replicas of this node.", status.followers.len());
+    let help = "Captures that read this node's logs: no replicas.";
+    page.single("haypile_captures", Kind::Gauge, help, status.captures.len());
     type Figure = (&'static str, &'static str, fn(&ReplicaStatus) -> u64);
     let figures: [Figure; 3] = [
         (
@@ -316,8 +316,13 @@ fn replication(page: &mut Page, facts: &Facts) {
             page.sample(name, &[("ip", &of.ip), ("port", &of.port)], figure(of));
         }
     }
-    page.family("haypile_follows", Kind::Gauge, "1 while this node is a replica.");
-    page.sample("haypile_follows", &[], u8::from(status.following.is_some()));
+    let name = "haypile_follower_behind_seconds";
+    page.family(name, Kind::Gauge, "The age of the oldest record that a replica has not acknowledged.");
+    for of in replicas.values() {
+        page.sample(name, &[("ip", &of.ip), ("port", &of.port)], of.behind_ms as f64 / 1000.0);
+    }
+    let help = "1 while this node is a replica.";
+    page.single("haypile_follows", Kind::Gauge, help, u8::from(status.following.is_some()));
     page.family("haypile_link_up", Kind::Gauge, "1 while the link to its primary is up.");
     if let Some(following) = &status.following {
         page.sample("haypile_link_up", &[], u8::from(following.link == Link::Connected));
@@ -331,6 +336,7 @@ fn by_address(replicas: &[ReplicaStatus]) -> BTreeMap<(&str, u16), ReplicaStatus
     for of in replicas {
         let worst = all.entry((&*of.ip, of.port)).or_insert_with(|| of.clone());
         worst.online &= of.online;
+        worst.behind_ms = worst.behind_ms.max(of.behind_ms);
         worst.behind = worst.behind.max(of.behind);
         worst.unacknowledged_bytes = worst.unacknowledged_bytes.max(of.unacknowledged_bytes);
     }
@@ -340,22 +346,33 @@ fn by_address(replicas: &[ReplicaStatus]) -> BTreeMap<(&str, u16), ReplicaStatus
 /// Metrics that exist only with an archive.
 fn archive(page: &mut Page, facts: &Facts) {
     let archived = facts.archive.lock().clone();
+    if !archived.of_cluster.is_empty() {
+        let name = "haypile_cluster_backup_timestamp_seconds";
+        page.family(
+            name,
+            Kind::Gauge,
+            "The last moment of the cluster's archive or scheduled backups; 0: none yet.",
+        );
+        archived
+            .of_cluster
+            .iter()
+            .for_each(|(kind, (time_ms, _))| page.sample(name, &[("kind", kind)], *time_ms as f64 / 1e3));
+        let name = "haypile_cluster_backup_failing";
+        page.family(name, Kind::Gauge, "1 if the last attempt to add to them has failed.");
+        archived
+            .of_cluster
+            .iter()
+            .for_each(|(kind, (_, why))| page.sample(name, &[("kind", kind)], u8::from(why.is_some())));
+    }
     if !archived.is_on {
         return;
     }
-    let name = "haypile_archive_until_timestamp_seconds";
-    page.family(
-        name,
-        Kind::Gauge,
-        "The last moment that the archive has; 0: nothing was sent since the start.",
-    );
-    page.sample(name, &[], archived.until_ms as f64 / 1e3);
-    let name = "haypile_archive_waiting_bytes";
-    page.family(name, Kind::Gauge, "Log that is kept on this node's disk for the archive.");
-    page.sample(name, &[], archived.waiting_bytes);
-    let name = "haypile_archive_retries_total";
-    page.family(name, Kind::Counter, "Requests to the archive's store that failed and were sent again.");
-    page.sample(name, &[], archived.retries);
+    let help = "The last moment that the archive has; 0: nothing was sent since the start.";
+    page.single("haypile_archive_until_timestamp_seconds", Kind::Gauge, help, archived.until_ms as f64 / 1e3);
+    let help = "Log that is kept on this node's disk for the archive.";
+    page.single("haypile_archive_waiting_bytes", Kind::Gauge, help, archived.waiting_bytes);
+    let help = "Requests to the archive's store that failed and were sent again.";
+    page.single("haypile_archive_retries_total", Kind::Counter, help, archived.retries);
     let name = "haypile_archive_failing";
     page.family(name, Kind::Gauge, "1 while this part of keeping the archive fails.");
     for part in Activity::ALL {

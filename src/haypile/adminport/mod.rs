@@ -14,6 +14,7 @@ mod disks;
 mod health;
 mod history;
 mod hosts;
+mod limited;
 mod login;
 mod meter;
 mod metrics;
@@ -23,6 +24,8 @@ mod page;
 mod process;
 mod readiness;
 mod recent;
+mod tolerance;
+mod top;
 mod totals;
 
 pub use cores::Cores;
@@ -157,6 +160,11 @@ async fn answer(
     if request.method() == Method::GET && request.uri().path() == "/api/clients" {
         return login::response(list_clients(pages, door, request.headers(), is_local).await);
     }
+    if request.method() == Method::GET && request.uri().path() == "/api/top" {
+        let begin = |of: &mut Attached| top::begin(&mut of.cores, of.facts.overview.clone());
+        let source = pages.borrow_mut().admit(door, request.headers(), is_local).and_then(begin);
+        return login::response(async { top::finish(source?).await }.await);
+    }
     if request.method() == Method::POST && request.uri().path() == "/api/orders" {
         let registry = pages.borrow_mut().registry();
         return orders::answer(door, registry, request).await;
@@ -172,12 +180,7 @@ async fn list_clients(
 ) -> Result<Value, Refused> {
     let overview = {
         let mut pages = pages.borrow_mut();
-        pages.attach();
-        // Until then the users may not be loaded.
-        let Some(Attached { cores, facts }) = &mut pages.attached else {
-            return refused(StatusCode::SERVICE_UNAVAILABLE, "this node is starting");
-        };
-        clients::admit(door, headers, is_local)?;
+        let Attached { cores, facts } = pages.admit(door, headers, is_local)?;
         match &facts.overview {
             Some(overview) => overview.clone(),
             None => return Ok(clients::of_node(cores, &facts.address)),
@@ -195,13 +198,29 @@ struct Pages {
 
 type Page = Response<Full<Bytes>>;
 
-const NOT_THERE: &str = "there are / (the console), /api/now, /api/history, /api/events, /api/clients, /metrics, /healthz and /readyz, and POST /api/orders\n";
+const NOT_THERE: &str = "there are / (the console), /api/now, /api/history, /api/events, /api/clients, /api/top, /metrics, /healthz and /readyz, and POST /api/orders\n";
+const RECOVERING: &str = "starting: recovering the logs\n";
 
 impl Pages {
     fn attach(&mut self) {
         if self.attached.is_none() {
             self.attached = self.waiting.try_recv().ok();
         }
+    }
+
+    /// Checks that the sender may see the names of clients and keys.
+    fn admit(
+        &mut self,
+        door: &LoginThrottle,
+        headers: &HeaderMap,
+        is_local: bool,
+    ) -> Result<&mut Attached, Refused> {
+        self.attach();
+        // Until then the users may not be loaded.
+        let Some(attached) = &mut self.attached else {
+            return refused(StatusCode::SERVICE_UNAVAILABLE, "this node is starting");
+        };
+        clients::admit(door, headers, is_local).map(|()| attached)
     }
 
     fn note_history(&mut self) {
@@ -224,9 +243,9 @@ impl Pages {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".into());
         }
         match request.uri().path() {
-            "/metrics" => self.metrics(),
+            "/metrics" => self.metrics().unwrap_or_else(unavailable),
             "/healthz" => self.health(),
-            "/readyz" => self.readiness(request.uri().query()),
+            "/readyz" => self.readiness(request.uri().query()).unwrap_or_else(unavailable),
             "/api/now" => self.looked.now(self.attached.as_mut()),
             "/api/history" => self.looked.history(),
             "/api/events" => api::events(self.attached.as_ref()),
@@ -240,7 +259,7 @@ impl Pages {
             None => text(StatusCode::OK, "starting\n".into()),
             Some(attached) => match attached.cores.reports(CoreRequest::Stats) {
                 Ok(_) => text(StatusCode::OK, "ok\n".into()),
-                Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
+                Err(why) => unavailable(why),
             },
         }
     }
@@ -249,53 +268,38 @@ impl Pages {
     /// must have caught up instead, and may have a full disk: it still serves reads, and the others' may be full too.
     ///
     /// Damage is named, but fails only `?strict`: all other keys are served, and every node may have a bad block.
-    fn readiness(&mut self, query: Option<&str>) -> Page {
-        let Some(attached) = &mut self.attached else {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
-        };
-        let reports = match attached.cores.reports(CoreRequest::Stats) {
-            Ok(reports) => reports,
-            Err(why) => return text(StatusCode::SERVICE_UNAVAILABLE, why),
-        };
+    fn readiness(&mut self, query: Option<&str>) -> Result<Page, String> {
+        let attached = self.attached.as_mut().ok_or(RECOVERING)?;
+        let reports = attached.cores.reports(CoreRequest::Stats)?;
         let status = attached.facts.replication.snapshot();
         if status.is_loading {
-            let why = "loading: asking replicas for records that were lost in a power failure\n";
-            return text(StatusCode::SERVICE_UNAVAILABLE, why.into());
+            return Err("loading: asking replicas for records that were lost in a power failure\n".into());
         }
         if status.incomplete.is_node() {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "loading: a full sync has not ended\n".into());
+            return Err("loading: a full sync has not ended\n".into());
         }
         let has = |word| query.is_some_and(|query| query.split('&').any(|one| one == word));
         let ready = match damage::degraded(&attached.facts.replication.damage()) {
             None => text(StatusCode::OK, "ready\n".into()),
-            Some(why) if has("strict") => text(StatusCode::SERVICE_UNAVAILABLE, why),
+            Some(why) if has("strict") => unavailable(why),
             Some(why) => text(StatusCode::OK, why),
         };
         if let Some(overview) = attached.facts.overview.as_ref().filter(|_| has("cluster")) {
-            return match self.in_cluster.check(overview.look().as_deref(), status.slots.as_ref()) {
-                Ok(()) => ready,
-                Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("starting: {why}\n")),
-            };
+            let checked = self.in_cluster.check(overview.look().as_deref(), status.slots.as_ref());
+            return checked.map(|()| ready).map_err(|why| format!("starting: {why}\n"));
         }
         let shards = reports.iter().flat_map(|report| &report.stats.shards);
         let full: String = shards
             .filter(|shard| shard.full)
             .map(|shard| format!("shard {} refuses writes: its disk is full\n", shard.shard))
             .collect();
-        match full.is_empty() {
-            true => ready,
-            false => text(StatusCode::SERVICE_UNAVAILABLE, full),
-        }
+        if full.is_empty() { Ok(ready) } else { Err(full) }
     }
 
-    fn metrics(&mut self) -> Page {
-        let Some(attached) = &mut self.attached else {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "starting: recovering the logs\n".into());
-        };
-        match attached.cores.reports(CoreRequest::Report) {
-            Ok(reports) => text(StatusCode::OK, metrics::page(&attached.facts, &reports)),
-            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
-        }
+    fn metrics(&mut self) -> Result<Page, String> {
+        let attached = self.attached.as_mut().ok_or(RECOVERING)?;
+        let reports = attached.cores.reports(CoreRequest::Report)?;
+        Ok(text(StatusCode::OK, metrics::page(&attached.facts, &reports)))
     }
 }
 
@@ -317,4 +321,8 @@ fn text(status: StatusCode, body: String) -> Page {
     let kind = hyper::header::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     page.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
     page
+}
+
+fn unavailable(why: String) -> Page {
+    text(StatusCode::SERVICE_UNAVAILABLE, why)
 }

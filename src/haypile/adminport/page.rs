@@ -39,6 +39,12 @@ impl Page {
         self.line(format_args!("{name}{labels} {value}"));
     }
 
+    /// A family with one sample, which has no labels.
+    pub fn single(&mut self, name: &str, kind: Kind, help: &str, value: impl Display) {
+        self.family(name, kind, help);
+        self.sample(name, &[], value);
+    }
+
     /// One histogram of a family, in seconds.
     pub fn histogram(&mut self, name: &str, labels: &Labels<'_>, times: &Micros) {
         for power in 0..BUCKETS {

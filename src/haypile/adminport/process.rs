@@ -8,16 +8,14 @@ use std::fs;
 /// Uses Prometheus's standard names where they exist.
 pub fn samples(page: &mut Page) {
     if let Some(resident) = process::resident_bytes() {
-        page.family("process_resident_memory_bytes", Kind::Gauge, "Memory in RAM.");
-        page.sample("process_resident_memory_bytes", &[], resident);
+        page.single("process_resident_memory_bytes", Kind::Gauge, "Memory in RAM.", resident);
     }
     if let Some(time) = process::cpu_time() {
-        page.family("process_cpu_seconds_total", Kind::Counter, "User and system time.");
-        page.sample("process_cpu_seconds_total", &[], time.user + time.system);
+        let seconds = time.user + time.system;
+        page.single("process_cpu_seconds_total", Kind::Counter, "User and system time.", seconds);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        page.family("process_open_fds", Kind::Gauge, "Open descriptors.");
-        page.sample("process_open_fds", &[], open.count());
+        page.single("process_open_fds", Kind::Gauge, "Open descriptors.", open.count());
     }
     let name = "haypile_thread_cpu_seconds_total";
     page.family(name, Kind::Counter, "User and system time by kind of thread.");

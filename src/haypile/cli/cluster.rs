@@ -1,11 +1,13 @@
 //! `haypile cluster`: dispatches its subcommands.
 
+use crate::cluster_backup::{backup, restore};
+use crate::failure::failed_with;
 use crate::server::datadir::DataDir;
-use crate::tools::migrate::cluster_import;
+use crate::tools::migrate::{cluster_export, cluster_import};
 use clap::{Args, Parser, Subcommand};
 use haypile_cluster::cli::{ClusterArgs, is_confirmed};
 use haypile_cluster::registry::keep_alone;
-use haypile_cluster::subcommands::{elect, operate, set, status, table, users};
+use haypile_cluster::subcommands::{config, elect, operate, set, status, table, users};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,10 +25,12 @@ enum What {
     /// Shows the nodes, their slots, and the copies in progress. Exits with 1 if the primary of any slot does not
     /// answer.
     Status(ClusterArgs),
-    /// Imports a running service into an empty cluster: all keys of Redis servers or of a Codis, and then their writes.
-    /// Clients keep using the old servers until the import says that they can switch.
+    /// Imports a running service into an empty cluster: all keys of Redis servers, a Redis Cluster or a Codis, and then
+    /// their writes. Clients keep using the old servers until the import says that they can switch.
     Import(cluster_import::Options),
-    /// Empties a node, so that it can be stopped for good. Other nodes copy its slots, and clients notice nothing.
+    /// Keeps a Redis or a Redis Cluster following the whole cluster, until the clients switch there.
+    Export(cluster_export::Options),
+    /// Empties nodes, so that they can be stopped for good. Others take their slots and their votes in the registry.
     Drain(operate::Drain),
     /// Makes other nodes copy the slots of an unreachable node at once.
     Replace(operate::Replace),
@@ -34,7 +38,11 @@ enum What {
     Rebalance(operate::Rebalance),
     /// Makes a node the primary of slots, and gives it a copy first if it has none.
     Move(operate::Move),
-    /// Shows who has changed what, and when: the last 200 changes.
+    /// Saves all tables, users, functions and parameters as of one moment, while clients work.
+    Backup(backup::Options),
+    /// Fills a new, empty cluster of any size from a backup or an archive, or brings one table back.
+    Restore(restore::Options),
+    /// Shows who has changed what, and when: slots, tables, users and parameters, and FLUSHALL and FLUSHDB.
     Events(ClusterArgs),
     /// For slots that have lost most of their copies for good: makes the best remaining copy their primary.
     Elect(elect::Options),
@@ -44,6 +52,9 @@ enum What {
     /// Adds, lists and removes tables: further databases, each with its own copies and consistency.
     #[command(subcommand)]
     Table(table::TableCommand),
+    /// Sets parameters for all nodes, and shows where nodes differ.
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Chooses whether clients see a single Redis, or the nodes and their slots.
     Set(set::Options),
     /// Makes the nodes of a cluster that an earlier version has created share their users.
@@ -62,8 +73,8 @@ struct Rescue {
 
 impl Rescue {
     const WARNING: &str = "\
-The other nodes that kept the registry must never start again with the directories that they have: they could go on with
-it among themselves. What only they knew of the cluster is lost.";
+The other voters must never run again with the file `registry` that they have: they could go on with it among
+themselves. Stop those that still run, and delete that file. What only they knew of the cluster is lost.";
 
     fn run(&self) -> Result<ExitCode, String> {
         let data = DataDir::existing(&self.dir).map_err(|fault| fault.to_string())?;
@@ -81,19 +92,20 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let done = match Options::parse_from(args).what {
         What::Status(of) => status::run(&of),
         What::Import(options) => cluster_import::run(&options),
+        What::Export(options) => cluster_export::run(&options),
         What::Drain(options) => operate::drain(options),
         What::Replace(options) => operate::replace(options),
         What::Rebalance(options) => operate::rebalance(options),
         What::Move(options) => operate::move_slots(options),
+        What::Backup(options) => backup::run(options),
+        What::Restore(options) => restore::run(&options),
         What::Events(of) => operate::show_events(&of),
         What::Elect(options) => elect::run(&options),
         What::RescueRegistry(rescue) => rescue.run(),
         What::Table(what) => table::run(what),
+        What::Config(what) => config::run(what),
         What::Set(options) => set::run(options),
         What::Users(what) => users::run(what),
     };
-    done.unwrap_or_else(|why| {
-        eprintln!("haypile: {why}");
-        ExitCode::from(2)
-    })
+    done.unwrap_or_else(|why| failed_with(2, why))
 }

@@ -1,6 +1,7 @@
 //! `haypile completions` and `haypile man`: generate shell completions and manual pages from the definitions that
 //! `--help` shows.
 
+use crate::failure::failed;
 use clap::{Command, Parser};
 use clap_complete::Shell;
 use std::ffi::OsString;
@@ -45,10 +46,7 @@ pub fn man(args: impl Iterator<Item = OsString>, all: Command) -> ExitCode {
     let checked = fs::create_dir_all(&dir).and_then(|()| refuse_other_pages(&all, &dir));
     match checked.and_then(|()| clap_mangen::generate_to(all, &dir)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("haypile: {}: {error}", dir.display());
-            ExitCode::FAILURE
-        }
+        Err(error) => failed(format!("{}: {error}", dir.display())),
     }
 }
 

@@ -8,6 +8,7 @@ use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::sometimes;
+use haypile_base::util::files::remove_if_there;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::slots_without_other_copy;
 use haypile_engine::routing::files;
@@ -17,8 +18,6 @@ use haypile_storage::binlog::salvage::{NewLog, finish_install};
 use haypile_storage::binlog::{LogError, LogOptions, Lsn, RealDisk, Resume};
 use haypile_storage::store::{Inspected, StoreError, StoreHead};
 use std::error::Error;
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 /// Of a new log. They are small, since the disk must hold both logs.
@@ -51,10 +50,7 @@ impl ShardLog {
         sift((&self.log, &self.head), rule, |record| new.append(record))?;
         // Both would claim that the node has more of its primary's writes than it has.
         saved_offset::discard(&data.path)?;
-        match fs::remove_file(data.path.join("redis-stream")) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed?,
-        }
+        remove_if_there(data.path.join("redis-stream"))?;
         data.disks.mark_log_replaced(self.log.shard)?;
         Ok(new.install()?)
     }

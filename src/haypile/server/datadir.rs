@@ -11,6 +11,7 @@ use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::{ShardId, SlotHash, TableId, set};
 use haypile_base::util::atomic_file;
 use haypile_base::util::denied::explained;
+use haypile_base::util::files::{if_there, sync_dir};
 use haypile_control::primary::{lost_slots, replica_list};
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
@@ -82,7 +83,7 @@ impl DataDir {
         fs::create_dir_all(path).map_err(|error| fault("making the data directory", &explained(error)))?;
         let lock = lock(path)?;
         // An earlier process may have ended between renaming a file and syncing the directory.
-        File::open(path).and_then(|dir| dir.sync_all()).map_err(|error| fault("syncing it", &error))?;
+        sync_dir(path).map_err(|error| fault("syncing it", &error))?;
         let file = path.join("haypile.id");
         let mut identity = match fs::read_to_string(&file) {
             Ok(text) => read(&text).map_err(|why| fault("reading haypile.id", &why))?,
@@ -233,12 +234,8 @@ impl DataDir {
 /// segment. Earlier starts may have failed or been killed before that.
 fn has_run(disks: &Disks, shards: u16) -> io::Result<bool> {
     for shard in 0..shards {
-        let first = match fs::read_dir(disks.shard_dir(ShardId(shard)).join("log")) {
-            Ok(mut files) => files.next(),
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
-        if first.is_some() {
+        let files = if_there(fs::read_dir(disks.shard_dir(ShardId(shard)).join("log")))?;
+        if files.is_some_and(|mut files| files.next().is_some()) {
             return Ok(true);
         }
     }

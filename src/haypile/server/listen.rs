@@ -107,7 +107,8 @@ fn unix(path: &Path, mode: FileMode, backlog: u32) -> io::Result<OwnedFd> {
 
 /// Fails if another process listens there. SO_REUSEPORT alone would let two servers share a port unnoticed.
 fn check_free(address: SocketAddr, which: &str) -> Result<(), Fault> {
-    own(address, which, 1).map(drop)
+    // It must not listen: a client that connected just then would be reset.
+    when_free(|| bind(address, false)).map(drop).map_err(|error| fault(address, which, error))
 }
 
 /// One of several listeners on the same address; the kernel spreads connections over them.
@@ -115,16 +116,20 @@ fn shared(address: SocketAddr, which: &str, backlog: u32) -> Result<TcpListener,
     listen(address, true, backlog).map_err(|error| fault(address, which, error))
 }
 
-/// The only listener on its address. Waits a few seconds for one that a killed process has left. `which` is one of the
-/// constants above.
+/// The only listener on its address. `which` is one of the constants above.
 pub fn own(address: SocketAddr, which: &str, backlog: u32) -> Result<TcpListener, Fault> {
+    when_free(|| listen(address, false, backlog)).map_err(|error| fault(address, which, error))
+}
+
+/// Waits a few seconds for a listener that a killed process has left.
+fn when_free<T>(take: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let end = Instant::now() + FREE_WAIT;
     loop {
-        match listen(address, false, backlog) {
+        match take() {
             Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < end => {
                 std::thread::sleep(FREE_LOOK_EVERY);
             }
-            listener => return listener.map_err(|error| fault(address, which, error)),
+            taken => return taken,
         }
     }
 }
@@ -134,6 +139,12 @@ fn fault(address: SocketAddr, which: &str, error: io::Error) -> Fault {
 }
 
 fn listen(address: SocketAddr, reuse_port: bool, backlog: u32) -> io::Result<TcpListener> {
+    let socket = bind(address, reuse_port)?;
+    socket.listen(backlog.min(i32::MAX as u32) as i32)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr, reuse_port: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -145,8 +156,7 @@ fn listen(address: SocketAddr, reuse_port: bool, backlog: u32) -> io::Result<Tcp
     // acknowledgement.
     socket.set_tcp_nodelay(true)?;
     socket.bind(&address.into())?;
-    socket.listen(backlog.min(i32::MAX as u32) as i32)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 #[cfg(test)]
@@ -165,6 +175,21 @@ mod tests {
         let config = Config { port, bind, unixsocket: unixsocket.into(), ..Config::default() };
         let all = on_all(&config, 1).map_err(|fault| fault.to_string())?;
         Ok(all[0].shared.len() + all[0].unix.len())
+    }
+
+    #[test]
+    fn no_client_connects_while_a_port_is_checked() {
+        // This socket keeps other tests from getting the port.
+        let held = bind(([127, 0, 0, 1], 0).into(), false).expect("a free port");
+        let address = held.local_addr().ok().and_then(|at| at.as_socket()).expect("it is bound");
+        let checking = std::thread::spawn(move || (0..20_000).all(|_| check_free(address, "--port").is_ok()));
+        while !checking.is_finished() {
+            assert_eq!(
+                TcpStream::connect(address).err().map(|why| why.kind()),
+                Some(ErrorKind::ConnectionRefused)
+            );
+        }
+        assert!(checking.join().expect("it ends"));
     }
 
     #[test]

@@ -2,12 +2,13 @@
 
 use haypile_base::config::{Config, LogFormat};
 use haypile_base::util::denied::explained;
+use haypile_base::util::locked;
 use haypile_frontend::conn::shared::LevelHandle;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::time::SystemTime;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter};
@@ -102,7 +103,7 @@ impl MakeWriter<'_> for LogFile {
     type Writer = Arc<File>;
 
     fn make_writer(&self) -> Arc<File> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = locked(&self.open);
         let file = |of: Metadata| (of.dev(), of.ino());
         let is_there = std::fs::metadata(&self.path).map(file).ok() == open.metadata().map(file).ok();
         // If the new file cannot be created, lines go on in the old one.

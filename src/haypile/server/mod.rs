@@ -23,6 +23,7 @@ mod start;
 mod tests;
 mod users;
 
+use crate::failure::{after_output, failed_with};
 use haypile_base::config::{Config, ConfigError, Loaded};
 use haypile_base::knobs;
 use haypile_base::util::fast_paths;
@@ -41,18 +42,10 @@ use std::sync::atomic::AtomicBool;
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let mut loaded = match Config::load(args) {
         Ok(loaded) => loaded,
-        // A reader that closes its end early, as `head` does, is no error.
-        Err(ConfigError::Asked(text)) => match writeln!(io::stdout(), "{text}") {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                eprintln!("haypile: {error}");
-                return ExitCode::FAILURE;
-            }
-            _ => return ExitCode::SUCCESS,
-        },
-        Err(error) => {
-            eprintln!("haypile: {error}");
-            return ExitCode::from(2);
+        Err(ConfigError::Asked(text)) => {
+            return after_output(writeln!(io::stdout(), "{text}"), ExitCode::SUCCESS);
         }
+        Err(error) => return failed_with(2, error),
     };
     let knobs = std::env::var_os(knobs::VARIABLE).map(|list| list.to_string_lossy().into_owned());
     if knobs.as_deref() == Some("list") {
@@ -60,20 +53,15 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if let Err(why) = fast_paths::check().and_then(|()| knobs.as_deref().map_or(Ok(()), knobs::set)) {
-        eprintln!("haypile: {why}");
-        return ExitCode::from(2);
+        return failed_with(2, why);
     }
     let mounts = Mounts::of_service(&loaded.config);
     if let Some(Err(why)) = mounts.as_ref().map(Mounts::check) {
-        eprintln!("haypile: {why}");
-        return ExitCode::from(mounts::TRY_AGAIN);
+        return failed_with(mounts::TRY_AGAIN, why);
     }
     let log_level = match log::start(&loaded.config) {
         Ok(handle) => handle,
-        Err(why) => {
-            eprintln!("haypile: {why}");
-            return ExitCode::from(2);
-        }
+        Err(why) => return failed_with(2, why),
     };
     if let Some(Err(why)) = mounts.as_ref().map(Mounts::note) {
         tracing::warn!(why, "the next start cannot tell whether the disk of the data directory is mounted");

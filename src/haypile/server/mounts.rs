@@ -5,10 +5,11 @@
 
 use haypile_base::config::Config;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_storage::disks::{DISK_FILE, listed, resolved};
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 
@@ -99,10 +100,7 @@ impl Mounts {
 }
 
 fn read_if_there(file: &Path) -> io::Result<String> {
-    match fs::read(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        read => Ok(String::from_utf8_lossy(&read?).into_owned()),
-    }
+    Ok(String::from_utf8_lossy(&if_there(fs::read(file))?.unwrap_or_default()).into_owned())
 }
 
 /// Goes by the device, because `ReadWritePaths=` in a unit makes even a bare directory a mount of its own.

@@ -3,6 +3,7 @@
 use haypile_base::clock::now_ms;
 use haypile_base::error::Fault;
 use haypile_cluster::overview::SharedOverview;
+use haypile_cluster::registry::AnyRegistry;
 use haypile_cluster::stopping::obstacle;
 use haypile_frontend::conn::shared::Shared;
 use haypile_io::runtime::doorbell::Doorbell;
@@ -54,8 +55,7 @@ fn failed(error: io::Error) -> Fault {
 pub struct StopWait {
     pub longest: Duration,
     pub overview: Arc<SharedOverview>,
-    /// The addresses of the nodes that keep the registry.
-    pub registry: Vec<String>,
+    pub registry: AnyRegistry,
 }
 
 impl StopWait {
@@ -65,7 +65,8 @@ impl StopWait {
         tracing::info!("this node stops as soon as the other nodes are well; a second signal ends the wait");
         let (mut well_since, mut logged) = (began, None);
         while well_since.elapsed() < STEADY && signals.pending().next().is_none() {
-            let found = self.overview.look().and_then(|seen| obstacle(&seen, &self.registry, since_ms));
+            let found =
+                self.overview.look().and_then(|seen| obstacle(&seen, &self.registry.nodes(), since_ms));
             if began.elapsed() >= self.longest {
                 if let Some(why) = found {
                     tracing::warn!(why, "cluster_stop_wait_seconds are over, so this node stops anyway");

@@ -9,6 +9,7 @@ use super::pools::Pools;
 use super::signals::{self, Starting, StopWait};
 use super::{backend, databases, disk_bound, listen, open_files, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
+use crate::cluster_backup::agent::Agent;
 use haypile_base::clock::Clock;
 use haypile_base::config::{Config, InstanceMode, Loaded, role, unsynced};
 use haypile_base::error::Fault;
@@ -140,7 +141,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     users::load(&config)?;
     let data = open_data(&config, cores)?;
     disk_bound::check(&mut config, data.identity.shards)?;
-    load_stored_state(&mut config, &data)?;
+    load_stored_state(&mut config, &data, &log_level)?;
     let config = Arc::new(config);
     let shard_count = data.identity.shards;
     reserve::prepare(&data.disks);
@@ -187,12 +188,9 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     }
     // A client that gets a reply may at once ask the admin port, or send the signal to stop.
     begin_serving(&waiting_cores, wirings)?;
-    signals::watch(
-        signals,
-        stop_wait(&common),
-        common.shared.clone(),
-        [doorbells, vec![replication]].concat(),
-    )?;
+    let doorbells = [doorbells, vec![replication]].concat();
+    signals::watch(signals, stop_wait(&common), common.shared.clone(), doorbells)?;
+    start_cluster_backups(&common)?;
     log_ready(&common);
     await_end(&common, started.threads, pools, replication_thread)?;
     archive.map_or(Ok(()), Shipping::end)?;
@@ -202,17 +200,18 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
 }
 
 /// Loads the node's role and its functions, and in a cluster what else its nodes share.
-fn load_stored_state(config: &mut Config, data: &DataDir) -> Result<(), Fault> {
+fn load_stored_state(config: &mut Config, data: &DataDir, log_level: &LevelHandle) -> Result<(), Fault> {
     role::recall(config).map_err(|why| Fault::new("reading the node's role", why))?;
-    if let Err(error) = unsynced::note(config) {
-        tracing::warn!(%error, "the file `unsynced` cannot be written: do not turn on appendfsync always after a reboot");
-    }
     let functions = script::keep_libraries_in(data.path.join("functions.dump"));
     functions.map_err(|why| Fault::new("loading functions", why))?;
     if config.cluster.is_empty() {
         return Ok(());
     }
-    recall_shared_state(config, &data.path).map_err(|why| Fault::new("loading the cluster's users", why))
+    recall_shared_state(config, &data.path).map_err(|why| Fault::new("loading the cluster's users", why))?;
+    if let Err(error) = unsynced::note(config) {
+        tracing::warn!(%error, "the file `unsynced` cannot be written: do not turn on appendfsync always after a reboot");
+    }
+    log_level.reload(config.loglevel.filter()).map_err(|error| Fault::new("setting loglevel", error))
 }
 
 /// What the admin port shows beside the cores' reports.
@@ -440,6 +439,12 @@ fn start_replicator(
     replicator.start()
 }
 
+fn start_cluster_backups(common: &Common) -> Result<(), Fault> {
+    let Some((registry, _)) = common.cluster.clone() else { return Ok(()) };
+    let (id, node) = (common.data.identity.id.clone(), common.node.clone());
+    Agent { id, registry, node, published: common.published.clone() }.start()
+}
+
 /// Starts the archive's thread, if there is an archive. It sends its requests to the node through the second value.
 fn start_archive(common: &Common) -> Result<Option<(Shipping, ArchiveRequests)>, Fault> {
     let (data, config) = (&common.data, &common.config);
@@ -651,7 +656,7 @@ fn core_addresses(config: &Config, id: &str, cores: u16) -> Vec<CoreAddress> {
 fn stop_wait(common: &Common) -> Option<StopWait> {
     let longest = Duration::from_secs(common.config.cluster_stop_wait_seconds.into());
     let (registry, _) = common.cluster.as_ref().filter(|_| !longest.is_zero())?;
-    Some(StopWait { longest, overview: common.overview.clone(), registry: registry.nodes() })
+    Some(StopWait { longest, overview: common.overview.clone(), registry: registry.clone() })
 }
 
 #[cfg(test)]

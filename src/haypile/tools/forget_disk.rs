@@ -1,5 +1,6 @@
 //! `haypile forget-disk`: lets a node start without a disk that is lost for good.
 
+use crate::failure::failed;
 use crate::server::datadir::DataDir;
 use clap::Parser;
 use haypile_cluster::cli::is_confirmed;
@@ -25,10 +26,7 @@ const WARNING: &str =
 
 /// Runs `haypile forget-disk` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    run(&Options::parse_from(args)).unwrap_or_else(|why| {
-        eprintln!("haypile: {why}");
-        ExitCode::FAILURE
-    })
+    run(&Options::parse_from(args)).unwrap_or_else(failed)
 }
 
 fn run(Options { dir, disk, yes }: &Options) -> Result<ExitCode, String> {

@@ -5,6 +5,7 @@ pub mod capture;
 pub mod check;
 pub mod forget_disk;
 pub mod migrate;
+mod operator;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub mod top;

@@ -2,6 +2,7 @@
 //!
 //! It knows the nodes only by HAYPILE-DAMAGE and INFO damage.
 
+use crate::failure::failed;
 use crate::tools::top::snapshot::Snapshot;
 use crate::tools::watching::Watching;
 use clap::Parser;
@@ -48,10 +49,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     match run(Options::parse_from(args)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(why) => {
-            eprintln!("haypile: {why}");
-            ExitCode::FAILURE
-        }
+        Err(why) => failed(why),
     }
 }
 
@@ -97,8 +95,7 @@ fn recopy(server: &Server, slots: &str, yes: bool) -> Result<bool, String> {
     if !is_confirmed(yes, &warning)? {
         return Ok(false);
     }
-    let asked =
-        server.client(ANSWER_WAIT).and_then(|mut client| client.ask(&["HAYPILE-DAMAGE", "RECOPY", slots]));
+    let asked = server.ask_once(ANSWER_WAIT, &["HAYPILE-DAMAGE", "RECOPY", slots]);
     asked.map_err(|why| format!("{server}: {why}"))?;
     println!("The copy has begun. When it has ended, scrub the primary to see that the copies are equal.");
     Ok(true)

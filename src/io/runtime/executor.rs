@@ -43,6 +43,7 @@ pub fn spawn_core(
     let run = || {
         // During recovery a core may write SST files, with the code that makes background threads yield.
         yielding::never();
+        super::priority::wake_promptly();
         run();
     };
     let core = thread::Builder::new().name(name.to_owned()).spawn(move || match on {

@@ -111,6 +111,10 @@ impl<T: Send> Lanes<T> {
         self.incoming.iter().flatten().any(|lane| !lane.is_empty())
     }
 
+    pub fn waiting_from(&self, from: usize) -> bool {
+        self.incoming[from].as_ref().is_some_and(|lane| !lane.is_empty())
+    }
+
     /// Passes up to `limit` messages of each lane to `take(from, message)`; returns their number.
     pub fn receive(&mut self, limit: usize, mut take: impl FnMut(usize, T)) -> usize {
         let cores = self.incoming.len();

@@ -28,6 +28,7 @@ pub use kernel::Backend;
 use super::doorbell::Doorbell;
 use buffers::RecvBuffers;
 use haypile_base::limits::MemoryBudget;
+use haypile_base::limits::pacing::SMALL_REQUEST_BYTES;
 use kernel::{Completion, Kernel, Pace};
 use op::Op;
 use socket::{Phase, Receive, Socket, Sockets};
@@ -47,8 +48,7 @@ pub struct RingLimits {
     /// Length of the submission queue; the completion queue is four times as long. Further operations wait,
     /// but none is lost.
     pub entries: u32,
-    /// Number of receive buffers, a power of two up to 32768. While all are in use, sockets wait for one in
-    /// order.
+    /// Number of receive buffers, a power of two up to 32768. While all are in use, sockets take turns.
     pub recv_buffers: u16,
     pub recv_buffer_bytes: u32,
     /// Time between ticks while the ring is busy.
@@ -410,6 +410,9 @@ impl SocketRing {
             Some(data) if done.result > 0 && socket.phase != Phase::Closing => {
                 self.stats.recvs += 1;
                 self.stats.recv_bytes += data.len() as u64;
+                if data.len() >= SMALL_REQUEST_BYTES {
+                    socket.last_filled = self.stats.recvs;
+                }
                 self.busy_since_tick = true;
                 events.push(RingEvent::Received { socket: id, data });
             }
@@ -460,6 +463,10 @@ impl SocketRing {
 
     /// Restarts receives that ended for want of buffers, at most as many as there are free buffers.
     fn feed_starved(&mut self) -> io::Result<()> {
+        if self.starved.len() > 1 {
+            // The first socket may take all free buffers, so it must not be the same one each time.
+            self.starved.make_contiguous().sort_by_key(|id| self.sockets.get(*id).map(|of| of.last_filled));
+        }
         for _ in 0..self.buffers.free() {
             let Some(id) = self.starved.pop_front() else { break };
             let Some(socket) = self.sockets.get_mut(id) else { continue };

@@ -1,8 +1,9 @@
 //! Rate-limits the log messages about failed TLS handshakes to one for each address and reason, because a misconfigured
 //! client tries again and again.
 
+use haypile_base::util::locked;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// After this time the same failure is logged again.
 const AGAIN_AFTER_MS: u64 = 600_000;
@@ -14,7 +15,7 @@ static LOGGED: Mutex<BTreeMap<(String, String), u64>> = Mutex::new(BTreeMap::new
 
 /// Whether to log now that a connection from this host has failed for this reason.
 pub fn should_log(host: &str, why: &str, monotonic_ms: u64) -> bool {
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = locked(&LOGGED);
     logged.retain(|_, at_ms| monotonic_ms.saturating_sub(*at_ms) < AGAIN_AFTER_MS);
     let what = (host.to_owned(), why.to_owned());
     let is_new = logged.len() < LOGGED_MAX && !logged.contains_key(&what);

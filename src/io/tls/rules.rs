@@ -2,9 +2,10 @@
 
 use dial::trust::{ClientRules, Trust, authorities, certificates, context, has_authorities, key, reason};
 use haypile_base::config::{ClientCertificates, Config};
+use haypile_base::util::locked;
 use openssl::ssl::{SslContext, SslContextBuilder, SslOptions, SslSessionCacheMode, SslVerifyMode};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The rules for connections that come from now on. All cores share them; locked only for a moment.
 #[derive(Default)]
@@ -16,7 +17,7 @@ static TO_OTHERS: Mutex<Option<Arc<ClientRules>>> = Mutex::new(None);
 impl TlsRules {
     /// None while there is no `tls-port`.
     pub fn now(&self) -> Option<Arc<SslContext>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.0).clone()
     }
 
     /// Reads the files that the configuration names. If that fails, the rules stay as they are.
@@ -32,7 +33,7 @@ impl TlsRules {
             tracing::warn!(why, "tls-ca-cert-dir has no authority");
         }
         if let Some(served) = served {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(served));
+            *locked(&self.0) = Some(Arc::new(served));
         }
         if let Some(to_others) = to_others {
             trust(to_others);
@@ -43,12 +44,12 @@ impl TlsRules {
 
 /// Sets the rules for outgoing connections in a tool, which has no node configuration.
 pub fn trust(rules: Arc<ClientRules>) {
-    *TO_OTHERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(rules);
+    *locked(&TO_OTHERS) = Some(rules);
 }
 
 /// The rules for connections that this process makes.
 pub fn to_others() -> io::Result<Arc<ClientRules>> {
-    let rules = TO_OTHERS.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let rules = locked(&TO_OTHERS).clone();
     rules.ok_or_else(|| io::Error::other("no certificates have been read for connections to others"))
 }
 

@@ -9,6 +9,7 @@ use super::names;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, sync_dir};
 use haypile_base::util::progress::Progress;
 use haypile_storage::disks::shard_name;
 use haypile_storage::own_files;
@@ -67,8 +68,9 @@ impl Wanted {
 
     /// Adds to a file what it lacks.
     pub async fn fetch(&self, location: &Location, path: &Path, progress: &Progress) -> Result<(), String> {
-        let file = File::options().create(true).write(true).truncate(false).open(path).map_err(at(path))?;
-        let mut end = file.metadata().map_err(at(path))?.len().min(self.bytes());
+        let file =
+            File::options().create(true).write(true).truncate(false).open(path).map_err(at_path(path))?;
+        let mut end = file.metadata().map_err(at_path(path))?.len().min(self.bytes());
         progress.add(end);
         for Object { name, offset, bytes } in &self.objects {
             if offset + bytes <= end {
@@ -76,7 +78,7 @@ impl Wanted {
             }
             let from = end.checked_sub(*offset).expect("the objects leave no gap");
             let mut write = |within: u64, some: &[u8]| {
-                file.write_all_at(some, offset + within).map_err(at(path))?;
+                file.write_all_at(some, offset + within).map_err(at_path(path))?;
                 let reached = end.max(offset + within + some.len() as u64);
                 progress.add(reached - std::mem::replace(&mut end, reached));
                 Ok(())
@@ -84,11 +86,11 @@ impl Wanted {
             let size = location.read(name, from, &mut write).await?;
             let size = size.ok_or_else(|| format!("{location}/{name} is missing"))?;
             if size != *bytes {
-                file.set_len(*offset).map_err(at(path))?;
+                file.set_len(*offset).map_err(at_path(path))?;
                 return Err(format!("{location}/{name}: {size} bytes, not {bytes}"));
             }
         }
-        file.set_len(self.bytes()).and_then(|()| file.sync_data()).map_err(at(path))
+        file.set_len(self.bytes()).and_then(|()| file.sync_data()).map_err(at_path(path))
     }
 }
 
@@ -105,11 +107,11 @@ impl Downloads {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let (path, source) =
             (this.dir.join(SOURCE), Source { place: location.into(), node: node.into(), boot });
-        this.dirs().into_iter().try_for_each(|dir| fs::create_dir_all(dir).map_err(at(dir)))?;
+        this.dirs().into_iter().try_for_each(|dir| fs::create_dir_all(dir).map_err(at_path(dir)))?;
         match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => this.keep_only(|_| false)?,
             found => {
-                let found = serde_json::from_slice::<Source>(&found.map_err(at(&path))?);
+                let found = serde_json::from_slice::<Source>(&found.map_err(at_path(&path))?);
                 let found = found.map_err(|error| format!("{}: {error}", path.display()))?;
                 if (&found.place, &found.node) != (&source.place, &source.node) {
                     return Err(format!(
@@ -125,7 +127,7 @@ impl Downloads {
             }
         }
         let text = serde_json::to_vec(&source).expect("plain fields are always JSON");
-        atomic_file::replace(&path, &text).map_err(at(&path))?;
+        atomic_file::replace(&path, &text).map_err(at_path(&path))?;
         Ok(this)
     }
 
@@ -137,11 +139,11 @@ impl Downloads {
 
     fn keep_only(&self, keeps: impl Fn(&str) -> bool) -> Result<(), String> {
         for dir in self.dirs() {
-            for entry in fs::read_dir(dir).map_err(at(dir))? {
-                let entry = entry.map_err(at(dir))?;
+            for entry in fs::read_dir(dir).map_err(at_path(dir))? {
+                let entry = entry.map_err(at_path(dir))?;
                 let name = entry.file_name().display().to_string();
                 if name != SOURCE && is_download(&name) && !keeps(&name) {
-                    fs::remove_file(entry.path()).map_err(at(&entry.path()))?;
+                    fs::remove_file(entry.path()).map_err(at_path(&entry.path()))?;
                 }
             }
         }
@@ -165,13 +167,13 @@ impl Downloads {
                 }
                 // The new name must be durable before the file changes.
                 Ok(_) => fs::rename(&whole, &part)
-                    .and_then(|()| File::open(self.dir_of(wanted))?.sync_all())
-                    .map_err(at(&whole))?,
+                    .and_then(|()| sync_dir(self.dir_of(wanted)))
+                    .map_err(at_path(&whole))?,
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(at(&whole)(error)),
+                Err(error) => return Err(at_path(&whole)(error)),
             }
             wanted.fetch(location, &part, &progress).await?;
-            fs::rename(&part, &whole).map_err(at(&part))?;
+            fs::rename(&part, &whole).map_err(at_path(&part))?;
         }
         Ok(())
     }
@@ -179,9 +181,9 @@ impl Downloads {
     /// Gives a fetched file its name in the data directory. It must not be changed there.
     pub fn install(&self, wanted: &Wanted, to: &Path) -> Result<(), String> {
         let from = self.path(wanted);
-        fs::create_dir_all(atomic_file::directory(to)).map_err(at(to))?;
+        fs::create_dir_all(atomic_file::directory(to)).map_err(at_path(to))?;
         // Not every file system has links.
-        fs::hard_link(&from, to).or_else(|_| fs::rename(&from, to)).map_err(at(to))
+        fs::hard_link(&from, to).or_else(|_| fs::rename(&from, to)).map_err(at_path(to))
     }
 
     /// Removes a file, so that the next attempt fetches it again.
@@ -191,7 +193,7 @@ impl Downloads {
 
     /// Removes all files, so that the next attempt starts from scratch.
     pub fn discard(self) -> Result<(), String> {
-        self.dirs().into_iter().try_for_each(|dir| own_files::remove(dir, &is_download).map_err(at(dir)))
+        self.dirs().into_iter().try_for_each(|dir| own_files::remove(dir, &is_download).map_err(at_path(dir)))
     }
 
     fn dirs(&self) -> BTreeSet<&PathBuf> {
@@ -221,8 +223,4 @@ pub fn is_download(name: &str) -> bool {
 /// Removes what a restore has fetched into this data directory or disk.
 pub fn remove_downloads(dir: &Path) -> io::Result<()> {
     own_files::remove(&dir.join(UNFINISHED), &is_download)
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
 }

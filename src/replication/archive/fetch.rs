@@ -12,13 +12,14 @@ use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_base::util::progress::Progress;
 use haypile_storage::binlog::extract::{self, Found};
-use haypile_storage::binlog::{LogError, Lsn};
+use haypile_storage::binlog::{LogError, Lsn, Record};
 use haypile_storage::checkpoint::manifest::Manifest;
 use haypile_storage::disks::shard_name;
 use haypile_storage::store::Inspected;
 use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -230,6 +231,47 @@ impl Archive {
             }
         }
         Ok(found)
+    }
+
+    /// The most shards that the node has had.
+    pub fn shards(&self) -> u16 {
+        self.until.ends.len() as u16
+    }
+
+    /// Shows at least the records of a shard from an LSN on that were written in a period, until `each` returns false.
+    /// Returns the first LSN of each gap.
+    pub async fn each_record(
+        &self,
+        (shard, from): (ShardId, Lsn),
+        period_ms: Range<u64>,
+        each: &mut dyn FnMut(&Record<'_>) -> bool,
+    ) -> Result<Vec<Lsn>, String> {
+        let all = self.segments(shard, None).await?;
+        let earlier = all.iter().take_while(|segment| {
+            segment[0].first <= from.0
+                || begun_ms(segment) < period_ms.start
+                    && segment.iter().all(|piece| piece.time_ms < period_ms.start)
+        });
+        let end =
+            all.iter().rposition(|segment| begun_ms(segment) < period_ms.end).map_or(0, |last| last + 1);
+        let (mut records, mut next, mut gaps, mut goes_on) =
+            (extract::BySegment::default(), None, Vec::new(), true);
+        // The last of the earlier segments may reach into the period, with a record that begins in the one before.
+        for segment in all[..end].iter().skip(earlier.count().saturating_sub(2)) {
+            if let Some(gap) = next.filter(|next| *next != Lsn(segment[0].first)) {
+                gaps.push(gap);
+                records = extract::BySegment::default();
+            }
+            let mut show = |record: &Record<'_>| {
+                goes_on = each(record);
+                goes_on
+            };
+            next = Some(self.search(shard, segment, |dir| records.read(dir, &mut show)).await?.next());
+            if !goes_on {
+                break;
+            }
+        }
+        Ok(gaps)
     }
 
     /// Calls `look` with a directory that has this segment.

@@ -1,7 +1,9 @@
 //! Hard links to the log segments that the archive does not fully have yet. The log never reuses a segment
 //! that has several names (`src/storage/binlog/spare.rs`), however long the archive is unreachable.
 
+use haypile_base::invariant;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_storage::binlog::reader::header_at;
 use haypile_storage::binlog::segment::{SegmentHeader, list_segments, segment_path};
 use haypile_storage::binlog::{Disk, LogError, Lsn, RealDisk, Segment};
@@ -47,6 +49,10 @@ impl Links {
         let (cut_off, linked): (Vec<Lsn>, Vec<Lsn>) = linked.into_iter().partition(is_cut_off);
         cut_off.iter().try_for_each(|first| remove(&segment_path(&self.dir, *first)))?;
         let Some(newest) = linked.last().copied() else { return Ok(()) };
+        invariant!(
+            log.last().is_none_or(|last| newest <= *last),
+            "no linked segment is ahead of the log: {linked:?}, {log:?}"
+        );
         for first in log.into_iter().filter(|first| *first >= newest) {
             let (from, to) = (segment_path(&self.log, first), segment_path(&self.dir, first));
             // The log may retire this segment at any moment.
@@ -97,10 +103,8 @@ impl Links {
         all.pop();
         let sizes = all.into_iter().map(|first| {
             let path = segment_path(&self.dir, first);
-            match fs::metadata(&path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-                found => found.map(|of| of.blocks() * 512).map_err(|error| at("reading", &path, error)),
-            }
+            let found = if_there(fs::metadata(&path)).map_err(|error| at("reading", &path, error))?;
+            Ok(found.map_or(0, |of| of.blocks() * 512))
         });
         sizes.sum()
     }
@@ -108,10 +112,8 @@ impl Links {
 
 /// What is not there any more needs no link. A link that a power cut takes would leave a gap in the archive.
 fn link(from: &Path, to: &Path) -> Result<(), LogError> {
-    match fs::hard_link(from, to) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(at("linking", from, error)),
-        _ => sync_name(to),
-    }
+    if_there(fs::hard_link(from, to)).map_err(|error| at("linking", from, error))?;
+    sync_name(to)
 }
 
 fn sync_name(path: &Path) -> Result<(), LogError> {
@@ -121,10 +123,7 @@ fn sync_name(path: &Path) -> Result<(), LogError> {
 
 /// Removes a link, if it is there.
 pub fn remove(path: &Path) -> Result<(), LogError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(at("removing", path, error)),
-        _ => Ok(()),
-    }
+    remove_if_there(path).map_err(|error| at("removing", path, error))
 }
 
 /// None: it is not there, or cannot be read.

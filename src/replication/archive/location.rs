@@ -15,6 +15,7 @@ use super::failure::{Failure, Kind};
 use super::retry::Retries;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use haypile_base::util::files::{if_there, sync_dir};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
@@ -78,23 +79,17 @@ impl Location {
     /// `s3://BUCKET/PREFIX`, with credentials from the environment, or a directory. `creates`: the directory need not
     /// exist.
     pub fn parse(text: &str, creates: bool) -> Result<Location, String> {
-        let (shown, retries) = (text.trim_end_matches('/').to_owned(), Arc::new(Retries::new(drop)));
+        let location = |store: Arc<dyn ObjectStore>, bucket, root| {
+            let (shown, retries) = (text.trim_end_matches('/').to_owned(), Arc::new(Retries::new(drop)));
+            Location { store, bucket, root, shown, retries, notes: None, directories: Arc::default() }
+        };
         let Some((scheme, rest)) = text.split_once("://") else {
             let made = if creates { make_dir(text) } else { Ok(()) };
             let store = made
                 .map_err(|error| error.to_string())
                 .and_then(|()| LocalFileSystem::new_with_prefix(text).map_err(|error| error.to_string()));
             let store = store.map_err(|why| format!("{text}: {why}"))?;
-            let store = Arc::new(store.with_fsync(true));
-            return Ok(Location {
-                store,
-                bucket: None,
-                root: Name::default(),
-                shown,
-                retries,
-                notes: None,
-                directories: Arc::default(),
-            });
+            return Ok(location(Arc::new(store.with_fsync(true)), None, Name::default()));
         };
         if scheme != "s3" {
             return Err(format!("{text}: an archive is a directory or s3://BUCKET/PREFIX"));
@@ -102,15 +97,7 @@ impl Location {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let bucket = Arc::new(Bucket::new(bucket).map_err(|error| format!("{text}: {error}"))?);
         let root = Name::parse(prefix.trim_end_matches('/')).map_err(|error| format!("{text}: {error}"))?;
-        Ok(Location {
-            store: Arc::new(bucket.store.clone()),
-            bucket: Some(bucket),
-            root,
-            shown,
-            retries,
-            notes: None,
-            directories: Arc::default(),
-        })
+        Ok(location(Arc::new(bucket.store.clone()), Some(bucket), root))
     }
 
     /// Calls `observer` whenever requests are retried or succeed again.
@@ -200,6 +187,19 @@ impl Location {
         Ok(self.read(name, 0, &mut keep).await?.map(|_| bytes.into()))
     }
 
+    /// These bytes of an object, all of which must be there.
+    pub async fn get_range(&self, name: &str, range: std::ops::Range<u64>) -> Result<Bytes, String> {
+        let (key, (from, to)) = (self.name(name), (range.start as usize, range.end as usize));
+        let get = || self.store.get_range(&key, range.clone()).map_err(|error| self.failure(error));
+        let part = match self.retry(name, get).await {
+            Err(failure) if failure.kind == Kind::Unsupported => {
+                self.get(name).await?.filter(|all| all.len() >= to).map(|all| all.slice(from..to))
+            }
+            part => Some(part.map_err(self.at(name))?),
+        };
+        part.filter(|part| part.len() == to - from).ok_or_else(|| format!("{self}/{name} is too short"))
+    }
+
     /// Writes an object into a file, which is on disk then.
     pub async fn download(&self, name: &str, file: &Path) -> Result<(), String> {
         let unwritten = |error: io::Error| format!("{}: {error}", file.display());
@@ -272,9 +272,8 @@ impl Location {
         let _directories_stay = self.directories.read().await;
         let dirs: Vec<_> =
             Path::new(prefix).ancestors().map(|dir| format!("{self}/{}", dir.display())).collect();
-        let sync = |dir: String| match File::open(&dir).and_then(|dir| dir.sync_all()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("syncing {dir}: {error}")),
-            _ => Ok(()),
+        let sync = |dir: String| {
+            if_there(sync_dir(&dir)).map(drop).map_err(|error| format!("syncing {dir}: {error}"))
         };
         let synced = tokio::task::spawn_blocking(move || dirs.into_iter().try_for_each(sync)).await;
         synced.map_err(|error| error.to_string())?

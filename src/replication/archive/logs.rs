@@ -23,6 +23,8 @@ pub struct LogCopy {
     links: Links,
     /// The segment of which the archive has a part.
     open: Option<GrowingSegment>,
+    /// The length of that part, as far as the store has confirmed it.
+    stored_bytes: u64,
     /// The bytes sent since the last call of `take_sent_bytes`.
     sent_bytes: u64,
     /// Why the rest of a segment cannot be sent.
@@ -58,7 +60,14 @@ fn join_up_to(mut pieces: Vec<PieceName>, end: u64) -> bool {
 
 impl LogCopy {
     pub fn new(links: Links) -> LogCopy {
-        LogCopy { links, open: None, sent_bytes: 0, damage: None, piece_bytes: PIECE_BYTES_MIN }
+        LogCopy {
+            links,
+            open: None,
+            stored_bytes: 0,
+            sent_bytes: 0,
+            damage: None,
+            piece_bytes: PIECE_BYTES_MIN,
+        }
     }
 
     /// Goes on with these links, which are others if the shard has moved to another disk.
@@ -119,6 +128,10 @@ impl LogCopy {
                 wants_base()?;
             }
             if !is_whole && !is_gap {
+                invariant!(
+                    next.is_some_and(|next| upto < next.first.before()),
+                    "the archive gets past {path:?} once all its records are stable"
+                );
                 break;
             }
             if let (Some(header), Some(next), false) = (header, continued, is_gap) {
@@ -161,13 +174,19 @@ impl LogCopy {
             sometimes!(ArchiveResumedInSegment, copied > 0);
             let opened = GrowingSegment::open(path, header.clone(), copied);
             let Some(open) = readable(opened, &mut self.damage)? else { return Ok(false) };
-            self.open = Some(open);
+            (self.open, self.stored_bytes) = (Some(open), copied);
         }
         let Some(open) = &mut self.open else { return Ok(false) };
         loop {
             let mut has_files = false;
             let piece = open.piece(upto, next, self.piece_bytes, &mut |body| has_files |= adopts_files(body));
             let Some(Some(piece)) = readable(piece, &mut self.damage)? else { return Ok(false) };
+            invariant!(
+                piece.offset == self.stored_bytes,
+                "a piece of {segment} begins at {}, where the last one has ended",
+                self.stored_bytes
+            );
+            invariant!(piece.is_last || !piece.bytes.is_empty(), "each piece of {segment} makes progress");
             // The clock may have jumped ahead and back between two looks at it.
             if has_files || open.take_latest_ms() > now_ms() + CLOCK_STEP_MS {
                 wants_base()?;
@@ -176,8 +195,10 @@ impl LogCopy {
                 let (bytes, began) = (piece.bytes.len() as u64, Instant::now());
                 // One that was given up may still arrive. It must not replace a longer one of the same name.
                 self.piece_bytes = bytes.min(PIECE_BYTES_MIN);
+                sometimes!(ArchivePieceUnderWay, piece.offset > 0);
                 location.put(&names::piece(&segment, piece.offset, piece.time_ms), piece.bytes).await?;
                 self.sent_bytes += bytes;
+                self.stored_bytes += bytes;
                 let fitting = bytes as f64 * PIECE_TIME.div_duration_f64(began.elapsed());
                 self.piece_bytes = (fitting as u64).min(4 * bytes).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
             }

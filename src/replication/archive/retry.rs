@@ -1,7 +1,8 @@
 //! Retries a request to a store, with growing pauses, while its failure may be transient.
 
 use super::failure::{Failure, Kind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use haypile_base::util::locked;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// How long a request that makes no progress is retried.
@@ -58,11 +59,7 @@ impl Retries {
 
     /// When a request has last succeeded.
     pub fn succeeded(&self) -> Option<Instant> {
-        self.state().succeeded
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state).succeeded
     }
 }
 
@@ -71,7 +68,7 @@ impl Attempts<'_> {
     pub fn succeeded(&mut self) {
         self.leave();
         (self.first_failure, self.pause) = (None, FIRST_PAUSE);
-        let mut state = self.of.state();
+        let mut state = locked(&self.of.state);
         (state.was_reached, state.succeeded) = (true, Some(Instant::now()));
         if state.stuck == 0 {
             (self.of.observer)(Retrying::Works);
@@ -81,14 +78,16 @@ impl Attempts<'_> {
     /// Returns when it is time for the next attempt, or fails if there is to be none.
     pub async fn failed(&mut self, failure: Failure) -> Result<(), Failure> {
         let failing = self.first_failure.get_or_insert_with(Instant::now).elapsed();
-        self.of.state().was_reached |= failure.kind != Kind::Unreachable;
+        locked(&self.of.state).was_reached |= failure.kind != Kind::Unreachable;
         match failure.kind {
             Kind::Missing | Kind::Exists => {
                 self.succeeded();
                 return Err(failure);
             }
             Kind::Unsupported | Kind::Refused => return Err(failure),
-            _ if !self.of.state().was_reached && failing > FIRST_CONTACT_TIMEOUT => return Err(failure),
+            _ if !locked(&self.of.state).was_reached && failing > FIRST_CONTACT_TIMEOUT => {
+                return Err(failure);
+            }
             _ if failing > RETRY_TIMEOUT => {
                 let minutes = RETRY_TIMEOUT.as_secs() / 60;
                 return Err(Failure::new(failure.kind, format!("{failure}; tried for {minutes} minutes")));
@@ -96,10 +95,10 @@ impl Attempts<'_> {
             Kind::Unreachable | Kind::Silent | Kind::Transient => {}
         }
         (self.of.observer)(Retrying::Again);
-        let was_reached = self.of.state().was_reached;
+        let was_reached = locked(&self.of.state).was_reached;
         if !self.is_stuck && was_reached && (failing > REPORT_AFTER || failure.kind == Kind::Silent) {
             self.is_stuck = true;
-            let mut state = self.of.state();
+            let mut state = locked(&self.of.state);
             state.stuck += 1;
             if state.stuck == 1 {
                 (self.of.observer)(Retrying::Stuck(format!("{}: {failure}; trying again", self.what)));
@@ -113,7 +112,7 @@ impl Attempts<'_> {
 
     fn leave(&mut self) {
         if std::mem::take(&mut self.is_stuck) {
-            self.of.state().stuck -= 1;
+            locked(&self.of.state).stuck -= 1;
         }
     }
 }

@@ -2,11 +2,11 @@
 //! back, perhaps with values that clients have deleted since.
 
 use super::bases::staging;
-use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
+use haypile_base::util::{atomic_file, locked};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// Keeps a new mark from being removed in place of an earlier one.
 static CHANGING: Mutex<()> = Mutex::new(());
@@ -17,7 +17,7 @@ fn file(data_dir: &Path) -> PathBuf {
 
 /// Call it before keys are given up. It does nothing on a node that has never had an archive.
 pub fn mark(data_dir: &Path) -> Result<(), String> {
-    let (file, _alone) = (file(data_dir), CHANGING.lock().unwrap_or_else(PoisonError::into_inner));
+    let (file, _alone) = (file(data_dir), locked(&CHANGING));
     if !staging(data_dir).exists() {
         return Ok(());
     }
@@ -26,15 +26,12 @@ pub fn mark(data_dir: &Path) -> Result<(), String> {
 }
 
 pub fn read(data_dir: &Path) -> Result<Option<Vec<u8>>, String> {
-    match fs::read(file(data_dir)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| format!("{}: {error}", file(data_dir).display())),
-    }
+    if_there(fs::read(file(data_dir))).map_err(at_path(&file(data_dir)))
 }
 
 /// `seen`: the mark from before the base that the archive has now.
 pub(super) fn unmark(data_dir: &Path, seen: Vec<u8>) -> Result<(), String> {
-    let (file, _alone) = (file(data_dir), CHANGING.lock().unwrap_or_else(PoisonError::into_inner));
+    let (file, _alone) = (file(data_dir), locked(&CHANGING));
     if read(data_dir)? != Some(seen) {
         return Ok(());
     }

@@ -1,10 +1,11 @@
 //! Temporary directories of the commands that read an archive. They are removed when the command ends, even
 //! by a signal. One left by `kill -9` is removed when the next one is made beside it.
 
+use haypile_base::util::files::if_there;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -91,10 +92,7 @@ pub(super) fn remove_abandoned(within: &Path, prefix: &str) -> io::Result<()> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    if_there(fs::remove_dir_all(path)).map(drop)
 }
 
 fn all() -> MutexGuard<'static, Vec<PathBuf>> {

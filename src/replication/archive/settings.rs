@@ -7,14 +7,15 @@ use super::bases::{are_settings, staging};
 use super::location::Location;
 use super::names;
 use haypile_base::clock::now_ms;
-use haypile_base::util::atomic_file;
+use haypile_base::util::files::remove_if_there;
+use haypile_base::util::{atomic_file, locked};
 use haypile_storage::checkpoint::{is_settings_file, settings_files};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Begins the names of the files in which versions wait.
@@ -60,7 +61,7 @@ impl Versions {
 
     /// Notes the files, if they have changed.
     fn note(&self) -> Result<(), String> {
-        let mut noted = self.noted();
+        let mut noted = locked(&self.noted);
         let files = settings_files(&self.data_dir)?;
         let settings = Settings(files.into_iter().map(|(name, bytes)| (name.to_owned(), bytes)).collect());
         if noted.last.as_ref() == Some(&settings) {
@@ -106,17 +107,15 @@ impl Versions {
         for time_ms in self.waiting().map_err(|error| format!("{}: {error}", dir.display()))? {
             let path = self.path(time_ms);
             let failed = |error: io::Error| format!("{}: {error}", path.display());
-            let unwritten = self.noted().unwritten.get(&time_ms).cloned();
+            let unwritten = locked(&self.noted).unwritten.get(&time_ms).cloned();
             let text = unwritten.map_or_else(|| fs::read(&path), Ok).map_err(failed)?;
             // A crash may have left a part of one. The start behind it has noted that version again. One without
             // files adds nothing to a base.
             if serde_json::from_slice(&text).is_ok_and(|Settings(files)| are_settings(&files)) {
                 location.put(&names::settings(time_ms), text).await?;
             }
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-                _ => self.noted().unwritten.remove(&time_ms),
-            };
+            remove_if_there(&path).map_err(failed)?;
+            locked(&self.noted).unwritten.remove(&time_ms);
         }
         Ok(())
     }
@@ -134,7 +133,7 @@ impl Versions {
     /// The times of the versions that wait.
     fn waiting(&self) -> io::Result<BTreeSet<u64>> {
         // None is half written meanwhile.
-        let noted = self.noted();
+        let noted = locked(&self.noted);
         let mut times: BTreeSet<u64> = noted.unwritten.keys().copied().collect();
         for entry in fs::read_dir(staging(&self.data_dir))? {
             let name = entry?.file_name();
@@ -145,10 +144,6 @@ impl Versions {
 
     fn path(&self, time_ms: u64) -> PathBuf {
         staging(&self.data_dir).join(format!("{WAITING}{time_ms}"))
-    }
-
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,6 +10,7 @@ use super::location::Location;
 use super::ranges::Ranges;
 use super::scratch::Scratch;
 use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_base::util::files::{at_path, if_there};
 use haypile_base::util::progress::Progress;
 use haypile_storage::binlog::segment::{list_segments, segment_path};
 use haypile_storage::binlog::{Lsn, RealDisk};
@@ -17,7 +18,6 @@ use haypile_storage::checkpoint::manifest::Entry;
 use haypile_storage::disks::shard_name;
 use haypile_storage::store::EntryRange;
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ impl ShardCopy {
 
     pub fn fetch_store(&self, stops: &dyn Fn() -> bool) -> Result<(), String> {
         for dir in ["db", "log"].map(|name| self.dir().join(name)) {
-            fs::create_dir_all(&dir).map_err(at(&dir))?;
+            fs::create_dir_all(&dir).map_err(at_path(&dir))?;
         }
         let files = self.base.backup.file.iter().zip(&self.base.objects);
         let files =
@@ -93,7 +93,7 @@ impl ShardCopy {
         let is_same = entry.check(dir).is_ok()
             && is_damaged(path.clone()).await == Ok(false)
             && bases::object(dir, entry, self.of.base_ms)? == object;
-        if is_same { Ok(true) } else { fs::remove_file(&path).map(|()| false).map_err(at(&path)) }
+        if is_same { Ok(true) } else { fs::remove_file(&path).map(|()| false).map_err(at_path(&path)) }
     }
 
     /// Adds what is missing of the log.
@@ -130,7 +130,7 @@ impl ShardCopy {
 
     async fn download(&self, location: &Location, files: Vec<(PathBuf, Wanted)>) -> Result<(), String> {
         let (disk, bytes) = (&self.of.disk, files.iter().map(|(_, file)| file.bytes()).sum::<u64>());
-        let space = rustix::fs::statvfs(disk).map_err(|error| at(disk)(error.into()))?;
+        let space = rustix::fs::statvfs(disk).map_err(at_path(disk))?;
         if bytes > space.f_bavail.saturating_mul(space.f_frsize) / 2 {
             let mib = bytes.div_ceil(1 << 20);
             return Err(format!(
@@ -182,12 +182,5 @@ fn at_place<T>(
 
 /// False: the file is gone.
 fn link(from: &Path, to: &Path) -> Result<bool, String> {
-    match fs::hard_link(from, to) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        linked => linked.map(|()| true).map_err(at(from)),
-    }
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
+    Ok(if_there(fs::hard_link(from, to)).map_err(at_path(from))?.is_some())
 }

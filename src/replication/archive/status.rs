@@ -1,7 +1,8 @@
 //! The state of the archive, as INFO shows it.
 
+use haypile_base::util::locked;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 /// The activities of the archive's thread. Each can fail independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,11 +49,13 @@ pub struct Archived {
     pub retries: u64,
     /// Why the last attempt has failed, by activity.
     pub errors: BTreeMap<Activity, String>,
+    /// The last moments of the cluster's archive and scheduled backups, if it has such, and why they fail.
+    pub of_cluster: BTreeMap<&'static str, (u64, Option<String>)>,
 }
 
 impl ArchiveStatus {
     pub fn lock(&self) -> MutexGuard<'_, Archived> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     /// Notes how an attempt went. Logs what is new.

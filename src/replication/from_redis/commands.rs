@@ -6,6 +6,8 @@
 
 use super::BUFFER_KEEP_BYTES;
 use super::failure::Failure;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits::REDIS_TRANSACTION_HELD_MAX_BYTES;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
@@ -162,6 +164,9 @@ impl Commands {
     /// The bytes are not a valid command, or an argument is too long.
     pub fn advance(&mut self, input: &mut Input) -> Result<Option<StreamRequest>, Failure> {
         loop {
+            if knobs::are_on() {
+                self.check();
+            }
             input.pass(std::mem::take(&mut self.now_bytes));
             if let Some(kept) = self.ready.pop_front() {
                 self.now = kept;
@@ -235,6 +240,24 @@ impl Commands {
             self.hand();
         }
         matches!(meaning, Meaning::Acknowledge).then_some(StreamRequest::Acknowledge { after: before })
+    }
+
+    fn check(&self) {
+        let (handed, read) = (self.handed, self.read);
+        match self.transaction.is_none() && self.ready.is_empty() {
+            true => invariant!(handed == read, "all up to {read:?} is passed on, not only {handed:?}"),
+            false => {
+                invariant!(handed.offset < read.offset, "{read:?} is within a transaction, and not passed on")
+            }
+        }
+        invariant!(
+            self.transaction.is_some() || !self.torn && self.held_bytes == 0,
+            "EXEC leaves nothing to the next transaction"
+        );
+        invariant!(
+            self.dbs.is_empty() || self.dbs.contains(&self.now.db) || self.now.bytes.is_empty(),
+            "a transaction names the databases of all its commands"
+        );
     }
 
     fn hand(&mut self) -> StreamPosition {

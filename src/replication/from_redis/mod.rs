@@ -27,6 +27,7 @@ mod tests;
 pub mod unsupported;
 
 pub use commands::StreamPosition;
+use haypile_base::util::locked;
 use std::sync::Mutex;
 use std::time::Instant;
 
@@ -108,5 +109,5 @@ pub type SharedStatus = Mutex<Status>;
 
 pub fn update(status: &SharedStatus, change: impl FnOnce(&mut Status)) {
     // A panic cannot leave a half-made change: readers change nothing.
-    change(&mut status.lock().unwrap_or_else(|poisoned| poisoned.into_inner()));
+    change(&mut locked(status));
 }

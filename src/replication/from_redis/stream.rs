@@ -98,6 +98,8 @@ pub struct Machine {
     silent_s: u32,
     failed: bool,
     skips: bool,
+    /// The version of Valkey that this replica claims to be.
+    version: &'static str,
     skipped: Option<Unsupported>,
 }
 
@@ -116,6 +118,7 @@ impl Machine {
             silent_s: 0,
             failed: false,
             skips: false,
+            version: "9.0.0",
             skipped: None,
         }
     }
@@ -123,6 +126,11 @@ impl Machine {
     /// Leaves out of the copy what haypile does not support, instead of failing.
     pub fn skip_unsupported(&mut self) {
         self.skips = true;
+    }
+
+    /// Claims to be another version of Valkey. Must be called before any bytes are received.
+    pub fn claim_version(&mut self, version: &'static str) {
+        self.version = version;
     }
 
     /// What the last `Skipped` event was about.
@@ -336,7 +344,10 @@ impl Machine {
             // Without a version, Valkey 9 sends RDB 11, and gives up at the first field that expires. Redis refuses that
             // option after it has taken those before it.
             (Greeting::Capabilities, _) => {
-                send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"version", b"9.0.0"], out);
+                send(
+                    &[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"version", self.version.as_bytes()],
+                    out,
+                );
             }
             (Greeting::Psync, _) => match &self.resume {
                 // PSYNC takes the number of the first byte wanted, counted from one.

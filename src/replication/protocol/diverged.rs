@@ -6,6 +6,7 @@
 
 use super::history::History;
 use super::position::{Position, SlotName};
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ impl DivergedSlots {
     }
 
     pub fn add(&mut self, shard: ShardId, slots: Vec<DivergedSlot>) {
+        invariant!(!slots.is_empty(), "a link ends only for slots that the next one will copy");
         self.0.insert(shard, ShardSlots { slots, requested: false, histories: None });
     }
 

@@ -6,6 +6,7 @@
 //! epochs (KIP-101). Does not know where records are stored.
 
 use super::position::{Position, SlotName};
+use haypile_base::invariant;
 use haypile_storage::binlog::{Lsn, Touch};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -158,6 +159,14 @@ impl DroppedTails {
                 slot.own = History::of_position(slot.diverged.has);
             }
             slot.fork = Fork::find(&slot.own, &slot.diverged.primarys);
+            let has = |history: &History, at: Position| {
+                at.index == 0 || history.end(at.term).is_some_and(|end| at.index <= end.index)
+            };
+            invariant!(
+                slot.fork.at.is_none_or(|at| has(&slot.own, at) && has(&slot.diverged.primarys, at)),
+                "{:?} is in both histories",
+                slot.fork
+            );
         }
     }
 

@@ -5,6 +5,7 @@
 
 use super::position::SlotName;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{REPLICA_ADOPT_BYTES, REWIND_ENTRIES_MAX, REWIND_SLOT_MAX_BYTES};
 use haypile_base::slot::ShardId;
@@ -40,6 +41,7 @@ pub(super) struct CompleteSlots {
 }
 
 /// A copy in progress.
+#[derive(Default)]
 struct IncomingCopy {
     slots: Vec<SlotPosition>,
     /// Index of the slot that is being received.
@@ -67,6 +69,7 @@ impl IncomingCopy {
 }
 
 /// One stream of the primary, as the replica receives it.
+#[derive(Default)]
 pub(super) struct IncomingStream {
     copy: Option<IncomingCopy>,
     /// The next record has at least this LSN. None while the stream has not begun.
@@ -86,25 +89,30 @@ pub(super) struct IncomingStream {
     pub published: Lsn,
     pub slots_begun: u64,
     pub slots_adopted: u64,
-    pub slots_rewound: u64,
 }
 
 impl IncomingStream {
     pub fn new(shards: usize) -> IncomingStream {
-        IncomingStream {
-            copy: None,
-            next: None,
-            given: vec![ShardProgress::default(); shards],
-            with: VecDeque::new(),
-            adopting: 0,
-            chunks: 0,
-            chunks_acknowledged: 0,
-            acknowledged: (Lsn::ZERO, Lsn::ZERO),
-            published: Lsn::ZERO,
-            slots_begun: 0,
-            slots_adopted: 0,
-            slots_rewound: 0,
+        IncomingStream { given: vec![ShardProgress::default(); shards], ..IncomingStream::default() }
+    }
+
+    pub fn check(&self) {
+        let (received, (applied, durable)) = (self.next.map_or(Lsn::ZERO, Lsn::before), self.acknowledged);
+        let order = [durable, applied, received];
+        invariant!(order.is_sorted(), "durable, applied and received ascend: {order:?}");
+        invariant!(applied == Lsn::ZERO || self.has_its_copies(), "copies are adopted before {applied:?}");
+        for given in &self.given {
+            let order = [given.applied, given.last, received];
+            invariant!(order.is_sorted(), "a shard applies only what it was given: {order:?}");
+            invariant!(
+                given.applied == given.last || applied <= given.applied,
+                "{applied:?} is acknowledged only when every shard has applied it: {order:?}"
+            );
         }
+        invariant!(
+            self.with.front().is_none_or(|(lsn, ..)| applied < *lsn),
+            "a participant record is acknowledged only with its commit record"
+        );
     }
 
     /// All copies are visible here, and records follow.
@@ -117,15 +125,7 @@ impl IncomingStream {
             return Err("a copy begins at an unexpected moment".into());
         }
         self.slots_begun += slots.len() as u64;
-        self.copy = Some(IncomingCopy {
-            slots,
-            at: 0,
-            complete: 0,
-            adopted: 0,
-            bytes: 0,
-            rewinding: VecDeque::new(),
-            rewound: FxHashSet::default(),
-        });
+        self.copy = Some(IncomingCopy { slots, ..IncomingCopy::default() });
         Ok(())
     }
 
@@ -178,7 +178,10 @@ impl IncomingStream {
             return Err("a copy ends before it is complete".into());
         }
         let ready = self.ready(true);
-        self.copy = None;
+        let is_handed_over =
+            |copy: IncomingCopy| copy.adopted == copy.slots.len() && copy.rewinding.is_empty();
+        let ended = self.copy.take();
+        invariant!(ended.is_some_and(is_handed_over), "a copy ends with all its slots handed over");
         Ok(ready)
     }
 
@@ -193,7 +196,6 @@ impl IncomingStream {
         {
             ready.rewind.push(rewound);
         }
-        self.slots_rewound += ready.rewind.len() as u64;
         self.slots_begun -= ready.rewind.len() as u64;
         if adopt {
             let whole = |at: &&SlotPosition| !copy.rewound.contains(&(at.table, at.slot));
@@ -280,6 +282,13 @@ impl Durability {
             durable: vec![Lsn::ZERO; shards],
             awaited: None,
             reached: Vec::new(),
+        }
+    }
+
+    pub fn check(&self) {
+        if let Some((ends, _)) = &self.awaited {
+            let waits = ends.iter().zip(&self.durable).any(|(end, durable)| end > durable);
+            invariant!(waits, "a round ends when the logs are durable up to {ends:?}");
         }
     }
 

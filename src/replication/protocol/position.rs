@@ -6,6 +6,7 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_engine::scheduler::messages::SlotPosition;
 use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
 
 /// Identifies a slot of a node.
 pub type SlotName = (TableId, Slot);
@@ -16,7 +17,7 @@ const TERM_FIRST: u64 = 1 << TERM_CHANCE_BITS;
 
 /// The last record of a slot. After SWAPDB the index is the higher one of the two slots, so that both
 /// continue behind it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// 0: the slot has no record.
     pub index: u64,
@@ -24,6 +25,11 @@ pub struct Position {
 }
 
 impl Position {
+    /// Whether this is more up to date than the other, as Raft compares logs.
+    pub fn is_after(self, other: Position) -> bool {
+        (self.term, self.index) > (other.term, other.index)
+    }
+
     /// Whether two nodes at these positions have the same data.
     pub fn is_same(self, other: Position) -> bool {
         self == other && (self.index == 0 || self.is_unique())

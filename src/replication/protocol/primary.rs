@@ -11,6 +11,8 @@ use super::rewind_keys::Rewind;
 use super::stream::{OutgoingCopy, Phase, Stream};
 use super::wire::{Identity, Message, Rows, SlotCounts, Subscribe};
 use bytes::Bytes;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits::REPLICA_HEARTBEAT_MS;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -20,6 +22,7 @@ use haypile_engine::scheduler::messages::replication::TransactionNumbers;
 use haypile_storage::binlog::Lsn;
 use marks::Marks;
 use rustc_hash::FxHashMap;
+use sent::Sent;
 use smallvec::SmallVec;
 use split_transactions::SplitTransactions;
 use start::ShardPlan;
@@ -30,6 +33,7 @@ mod marks;
 mod offer;
 mod participants;
 mod pump;
+mod sent;
 mod split_transactions;
 mod start;
 
@@ -182,25 +186,28 @@ pub struct Primary {
     /// The replica's positions. None for a slot that must be copied. Empty once every stream has started.
     claims: FxHashMap<SlotName, Option<Position>>,
     rewinds: FxHashMap<SlotName, Rewind>,
+    /// By slot, the index of the last record that the log has without the rest of its command.
+    split_records: Arc<BTreeMap<SlotName, u64>>,
     /// The replica has asked for copies in place of records that it has.
     replaces_slots: bool,
     /// By shard.
     streams: Vec<Stream>,
     /// Of the streams that have not started.
     plans: BTreeMap<ShardId, ShardPlan>,
-    subscribed: bool,
     /// The slots that the replica is sent. None: all.
     slots: Option<Arc<TableSlots>>,
     /// Slots that the replica asked for and this node does not offer.
     missing: TableSlots,
     /// Number of slots of the replica's tables, where it differs from the default.
     slot_counts: SlotCounts,
+    /// None until the replica has subscribed.
     node: Option<NodeId>,
     /// Why the replica cannot store what it is sent, as it says.
     blocked: Option<String>,
     diverged: DivergedSlots,
     split_transactions: SplitTransactions,
     marks: Marks,
+    sent: Sent,
     closed: bool,
     now_ms: u64,
     /// Bytes have been received since the last tick.
@@ -219,10 +226,10 @@ impl Primary {
         Primary {
             claims: FxHashMap::default(),
             rewinds: FxHashMap::default(),
+            split_records: Arc::default(),
             streams: settings.own.placement.shards().map(stream).collect(),
             plans: BTreeMap::new(),
             replaces_slots: false,
-            subscribed: false,
             slots: None,
             missing: TableSlots::new(),
             slot_counts: SlotCounts::new(),
@@ -231,6 +238,7 @@ impl Primary {
             diverged: DivergedSlots::default(),
             split_transactions: SplitTransactions::default(),
             marks: Marks::default(),
+            sent: Sent::default(),
             settings,
             closed: false,
             now_ms,
@@ -243,6 +251,11 @@ impl Primary {
         }
     }
 
+    /// A replica that lacks the record with one of these indexes copies that slot, or it would get a command in part.
+    pub fn with_split_records(self, split_records: Arc<BTreeMap<SlotName, u64>>) -> Primary {
+        Primary { split_records, ..self }
+    }
+
     /// Replaces the time in `Settings`.
     pub fn set_timeout(&mut self, timeout_ms: u64) {
         self.settings.timeout_ms = timeout_ms;
@@ -253,6 +266,41 @@ impl Primary {
         if self.closed {
             return;
         }
+        let earlier = actions.len();
+        self.step(event, actions);
+        if knobs::are_on() && !self.closed {
+            self.check(&actions[earlier..]);
+        }
+    }
+
+    /// `actions`: those of the last event.
+    fn check(&mut self, actions: &[Action]) {
+        for stream in &self.streams {
+            let shard = stream.shard;
+            stream.check();
+            self.marks.check(shard, stream.published);
+            let is_planned = matches!(stream.phase, Phase::Checking | Phase::Checked);
+            invariant!(is_planned == self.plans.contains_key(&shard), "{shard:?} has a plan until it starts");
+            let could_read = stream.may_read(self.settings.window_bytes, false);
+            invariant!(!could_read || self.diverged.any(), "{shard:?} reads whenever it can");
+        }
+        // A capture gets the records as they are in the logs.
+        if matches!(self.settings.peer, Subscriber::Node { .. }) {
+            let undecided = self.streams.iter().filter(|stream| stream.is_undecided()).count();
+            invariant!([0, self.streams.len()].contains(&undecided), "streams start when all are checked");
+            for action in actions {
+                if let Action::Send(message) = action {
+                    self.sent.check(message, self.slots.as_deref());
+                }
+            }
+            invariant!(
+                self.sent.is_together != self.split_transactions.is_empty() || self.has_diverged(),
+                "the replica holds records back exactly while pieces of transactions are missing"
+            );
+        }
+    }
+
+    fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Read { shard, records } => {
                 self.stream(shard).hold(records);
@@ -384,7 +432,7 @@ impl Primary {
     fn received(&mut self, message: Message, actions: &mut Vec<Action>) {
         let stream_of = |stream: ShardId| usize::from(stream.0);
         match message {
-            Message::Subscribe(subscribe) if !self.subscribed => self.subscribed(subscribe, actions),
+            Message::Subscribe(subscribe) if self.node.is_none() => self.subscribed(subscribe, actions),
             Message::Ack { stream, applied, durable } => {
                 let known = self.streams.get_mut(stream_of(stream));
                 if known.is_some_and(|stream| stream.acknowledge(applied, durable)) {
@@ -425,7 +473,7 @@ impl Primary {
         };
         self.claims = subscribe.positions.iter().map(claim).collect();
         self.rewinds = subscribe.rewinds.into_iter().map(|rewind| (rewind.slot, rewind)).collect();
-        (self.subscribed, self.node) = (true, Some(subscribe.node));
+        self.node = Some(subscribe.node);
         self.slot_counts = subscribe.slot_counts;
         if let (Some(wanted), Some(offers)) = (&subscribe.slots, &self.settings.offers) {
             self.missing = set::without(wanted, &offer::fitting(&self.settings, &self.slot_counts, offers));
@@ -468,7 +516,7 @@ impl Primary {
 
     /// Sends a mark of this moment, unless nothing is new or the replica still has too many to reach.
     fn mark(&mut self, actions: &mut Vec<Action>) {
-        if !self.subscribed || !self.settings.takes_together {
+        if self.node.is_none() || !self.settings.takes_together {
             return;
         }
         let published: Vec<Lsn> = self.streams.iter().map(|stream| stream.published).collect();
@@ -480,6 +528,8 @@ impl Primary {
     fn copy_begun(&mut self, shard: ShardId, slots: Vec<SlotPosition>, upto: Lsn, actions: &mut Vec<Action>) {
         let stream = self.stream(shard);
         if let Phase::Copying(copy) = &mut stream.phase {
+            invariant!(copy.upto.is_none(), "a copy of {shard:?} has one snapshot");
+            invariant!(slots.len() == copy.slots.len(), "a copy of {shard:?} has all planned slots");
             copy.upto = Some(upto);
             let from = upto.next();
             if from < stream.keep_from {
@@ -558,7 +608,7 @@ impl Primary {
                 actions.push(Action::KeepLog { shard: stream.shard, from: stream.keep_from });
             }
         }
-        if self.subscribed && self.now_ms - self.heartbeat_ms >= REPLICA_HEARTBEAT_MS {
+        if self.node.is_some() && self.now_ms - self.heartbeat_ms >= REPLICA_HEARTBEAT_MS {
             self.heartbeat_ms = self.now_ms;
             let published = self.streams.iter().map(|stream| stream.published).collect();
             actions.push(Action::Send(Message::Beat { published, time_ms: self.now_ms }));

@@ -10,6 +10,8 @@ use super::position::{Position, Positions, SlotName, slot_position};
 use super::rewind_keys::Rewind;
 use super::status::Link;
 use super::wire::{Identity, Message, Subscribe};
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits::{REPLICA_HEARTBEAT_MS, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -238,6 +240,49 @@ impl Replica {
 
     /// Handles an event and appends the resulting actions.
     pub fn handle(&mut self, event: Event, actions: &mut Vec<Action>) {
+        let earlier = actions.len();
+        self.step(event, actions);
+        if knobs::are_on() {
+            self.check(&actions[earlier..]);
+        }
+    }
+
+    /// `actions`: those of the last event.
+    fn check(&self, actions: &[Action]) {
+        let phase = self.phase;
+        if phase != Phase::Running {
+            let is_pausing = matches!(phase, Phase::Pausing { .. });
+            invariant!(is_pausing || self.streams.is_empty(), "no stream lasts into {phase:?}");
+            invariant!(
+                self.to_save.keys().chain(self.rewinds.keys()).all(|slot| self.lost.contains(slot)),
+                "a slot that has diverged is not offered as part of the primary's history"
+            );
+            return;
+        }
+        self.durability.check();
+        for (id, stream) in self.streams().zip(&self.streams) {
+            stream.check();
+            let asked = self.adopting.iter().chain(&self.rewinding).flatten().filter(|of| **of == id).count();
+            invariant!(asked == stream.adopting, "stream {id:?} waits for its {asked} adoptions");
+        }
+        invariant!(self.reached == 0 || self.has_its_copies(), "no mark is reached before the copies");
+        if let Some((_, held)) = self.together.iter().flatten().next() {
+            let (applied, _) = self.streams[usize::from(held.stream.0)].acknowledged;
+            invariant!(applied.0 < held.lsn, "record {} is not acknowledged while it is held back", held.lsn);
+        }
+        for action in actions {
+            let Action::Apply { shard, portion: batch } = action else { continue };
+            invariant!(self.together.is_none(), "no record overtakes those that are held back");
+            for touch in &batch.touches {
+                invariant!(
+                    self.settings.own.placement.shard_of(touch.slot) == *shard,
+                    "{touch:?} is applied by its own shard"
+                );
+            }
+        }
+    }
+
+    fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
         match (event, self.phase) {
             (Event::Tick { now_ms }, _) => self.tick(now_ms, actions),
             (Event::Start, Phase::Stopped) => self.request_positions(actions),
@@ -482,6 +527,7 @@ impl Replica {
     }
 
     fn connected(&mut self, actions: &mut Vec<Action>) {
+        assert!(self.to_save.is_empty(), "records are saved before a copy is asked for in their place");
         (self.phase, self.heard_ms, self.sent_ms) = (Phase::Handshake, self.now_ms, self.now_ms);
         let Identity { placement, tables, crc16, node, slot_counts } = &self.settings.own;
         let (tables, crc16, node, slot_counts) = (*tables, *crc16, *node, slot_counts.clone());

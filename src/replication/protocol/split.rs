@@ -6,6 +6,7 @@
 use super::position::SlotName;
 use super::wire::Record;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::ShardBatch;
@@ -90,6 +91,11 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
     }
     let many = split.portions.len() > 1;
     split.portions.iter_mut().for_each(|(_, batch)| batch.shared = many);
+    invariant!(
+        split.portions.iter().map(|(_, batch)| batch.operations).sum::<usize>() >= operations.len(),
+        "each operation of record {:?} goes to a shard",
+        record.lsn
+    );
     Ok(split)
 }
 

@@ -116,6 +116,8 @@ pub struct ReplicaStatus {
     /// Records that it has not acknowledged, and bytes sent that it has not acknowledged.
     pub behind: u64,
     pub unacknowledged_bytes: u64,
+    /// The age of the oldest record that it has not acknowledged.
+    pub behind_ms: u64,
     /// Time of the last acknowledgement.
     pub acknowledged_ms: u64,
 }

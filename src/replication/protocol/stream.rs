@@ -8,6 +8,7 @@ use super::plan::CatchUp;
 use super::position::SlotName;
 use super::wire::Record;
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::limits::{REPLICA_COPY_AHEAD, REPLICA_READ_AHEAD_BYTES};
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -174,6 +175,42 @@ impl Stream {
         }
     }
 
+    pub fn check(&self) {
+        /// Longer queues are not summed up after each event.
+        const SUMMED_MAX: usize = 256;
+        let &Stream { shard, next, announced, told, applied, durable, keep_from, .. } = self;
+        let order = [durable, applied, told.0, announced, next.before()];
+        invariant!(order.is_sorted(), "{shard:?}: durable, counted, acknowledged, sent, read: {order:?}");
+        invariant!(durable <= told.1, "{shard:?} counts {durable:?} only if the replica has synced it");
+        invariant!(
+            self.reported_keep_from <= keep_from && keep_from <= next,
+            "{shard:?} keeps its log for {next:?}, not only from {keep_from:?}"
+        );
+        invariant!(self.front().is_none_or(|front| front.lsn >= next), "{shard:?} passes no unsent record");
+        invariant!(
+            self.held.len() > SUMMED_MAX || self.held_bytes == self.held.iter().map(held_bytes).sum::<u64>(),
+            "{shard:?} knows the size of the records that it holds"
+        );
+        let in_window: u64 = self.unacknowledged.iter().map(|(_, bytes)| bytes).sum();
+        invariant!(in_window == self.unacknowledged_bytes, "{shard:?} has {in_window} bytes in its window");
+        invariant!(in_window == 0 || told.0 < announced, "an acknowledgement frees the window of {shard:?}");
+        invariant!(
+            self.sent_ahead.iter().all(|(lsn, ..)| durable < *lsn),
+            "a participant record of {shard:?} is durable only with its commit record"
+        );
+        invariant!(
+            self.is_flowing() || !self.reading && announced == Lsn::ZERO,
+            "{shard:?} sends records only after its copies"
+        );
+        if let Phase::Copying(copy @ OutgoingCopy { upto: Some(_), .. }) = &self.phase {
+            let ahead = copy.sent - copy.acknowledged;
+            invariant!(
+                copy.requested == (ahead < REPLICA_COPY_AHEAD),
+                "a copy of {shard:?} reads on exactly while the replica keeps up: {ahead} chunks ahead"
+            );
+        }
+    }
+
     pub fn only(&mut self, slots: Arc<TableSlots>) {
         self.slots = Some(slots);
     }
@@ -203,6 +240,7 @@ impl Stream {
 
     /// Starts to send records from this LSN on.
     pub fn flow_from(&mut self, next: Lsn) {
+        invariant!(!self.is_flowing(), "{:?} begins once", self.shard);
         self.phase = Phase::Flowing;
         (self.flows_from, self.next, self.read_from, self.announced) = (next, next, next, next.before());
         // If the replica lacks nothing, no further record would end the catching up. If the position of a capture is
@@ -213,13 +251,17 @@ impl Stream {
     /// The LSN to read from, if it is time to read. The read then counts as requested. `waits`: the next record waits
     /// for others, which may wait for one that was not read yet.
     pub fn request_read(&mut self, window_bytes: u64, waits: bool) -> Option<Lsn> {
-        let ask = self.is_flowing()
+        let ask = self.may_read(window_bytes, waits);
+        self.reading |= ask;
+        ask.then_some(self.read_from)
+    }
+
+    pub fn may_read(&self, window_bytes: u64, waits: bool) -> bool {
+        self.is_flowing()
             && !self.reading
             && (self.held.is_empty() || waits && self.reads_ahead())
             && self.read_from <= self.published
-            && !self.fills(window_bytes);
-        self.reading |= ask;
-        ask.then_some(self.read_from)
+            && !self.fills(window_bytes)
     }
 
     pub fn fills(&self, window_bytes: u64) -> bool {
@@ -232,6 +274,11 @@ impl Stream {
     }
 
     pub fn hold(&mut self, records: Vec<LogRecord>) {
+        invariant!(
+            self.held.back().into_iter().chain(&records).is_sorted_by(|a, b| a.lsn < b.lsn),
+            "{:?} reads each record once, in order",
+            self.shard
+        );
         self.held_bytes += records.iter().map(held_bytes).sum::<u64>();
         self.held.extend(records);
     }
@@ -378,14 +425,15 @@ impl Stream {
         Ok(is_new.then_some(upto))
     }
 
-    /// The record at this LSN is sent inside a record of another stream.
+    /// The record at this LSN is sent, alone or inside a record of another stream.
     pub fn note_announced(&mut self, lsn: Lsn) {
+        invariant!(lsn > self.announced, "{lsn:?} is sent after {:?}", self.announced);
         self.announced = lsn;
     }
 
     pub fn note_sent(&mut self, record: &Record) {
         let (lsn, bytes) = (record.lsn, record_bytes(record.touches.len(), &record.body));
-        self.announced = lsn;
+        self.note_announced(lsn);
         self.unacknowledged_bytes += bytes;
         match self.unacknowledged.back_mut() {
             Some((last, step)) if *step < STEP_BYTES => (*last, *step) = (lsn, *step + bytes),
@@ -431,6 +479,10 @@ impl Stream {
             durable_there < *commit_lsn
         });
         if (applied, durable) != (self.applied, self.durable) {
+            invariant!(
+                applied >= self.applied && durable >= self.durable,
+                "an acknowledgement that has counted is not taken back to {applied:?}, {durable:?}"
+            );
             (self.applied, self.durable) = (applied, durable);
             self.keep_from = self.keep_from.max(durable.next());
             self.behind_since_ms = None;

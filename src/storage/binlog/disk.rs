@@ -80,7 +80,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        haypile_base::util::files::sync_dir(dir)
     }
 
     fn random(&self) -> u64 {

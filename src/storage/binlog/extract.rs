@@ -4,6 +4,8 @@
 //! The segments are first hard-linked, which is instant. Then the last segment, which is still changing, is
 //! replaced by a copy. The log never reuses a segment that has several links (`spare.rs`).
 
+use super::Record;
+use super::assemble::Assembler;
 use super::disk::{Disk, RealDisk};
 use super::frame::{Frame, Txn};
 use super::reader::{Segment, segments};
@@ -119,6 +121,27 @@ pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
         false
     })?;
     Ok(found)
+}
+
+/// Reads the records of a log whose segments are at hand one at a time.
+pub struct BySegment(Assembler);
+
+impl Default for BySegment {
+    fn default() -> BySegment {
+        BySegment(Assembler::new(Lsn(u64::MAX)))
+    }
+}
+
+impl BySegment {
+    /// Shows the records that end in the only segment of `dir`, until `each` returns false. Returns the last LSN read.
+    pub fn read(&mut self, dir: &Path, each: &mut dyn FnMut(&Record<'_>) -> bool) -> Result<Lsn, LogError> {
+        segments(&RealDisk, dir)?
+            .iter()
+            .filter_map(|of| of.header.as_ref())
+            .for_each(|header| self.0.begin_segment(header));
+        // A record whose beginning is missing is skipped, so feeding does not fail.
+        walk(dir, Lsn::ZERO, &mut |frame| self.0.feed(frame) != Ok(true) || each(&self.0.record()))
+    }
 }
 
 /// What a participant record says of itself.

@@ -3,16 +3,13 @@
 
 use super::reader::header_at;
 use super::segment::{Begun, Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
-use super::{DiskFile, LogError, Lsn, RealDisk, io_error};
-use rustix::fs::{Mode, OFlags, open};
-use rustix::io::{Errno, pread, retry_on_intr};
-use std::fs::File;
+use super::{DiskFile, LogError, Lsn, RealDisk, io_error, read_error};
+use crate::sectors::Sectors;
+use haypile_base::util::locked;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-/// Of the offset, the length and the memory of a direct read.
-const ALIGNMENT: usize = 4096;
 const PACE_EVERY_BYTES: u64 = 256 << 10;
 
 type Pace<'p> = dyn FnMut(u64) -> io::Result<()> + 'p;
@@ -27,7 +24,12 @@ pub fn verify_segment(dir: &Path, first: Lsn, durable: Lsn, pace: &mut Pace<'_>)
 
 fn verify(dir: &Path, first: Lsn, durable: Lsn, pace: &mut Pace<'_>) -> Result<(), LogError> {
     let path = segment_path(dir, first);
-    let file = Arc::new(Direct::open(&path).map_err(io_error("opening", &path))?);
+    // Opening reads the first pages.
+    let sectors = Sectors::open(&path).map_err(|error| match error.raw_os_error() {
+        Some(libc::EIO) => read_error(&path)(error),
+        _ => io_error("opening", &path)(error),
+    });
+    let file = Arc::new(Mutex::new(sectors?));
     let HeaderRead::Intact(header) = SegmentHeader::read(&*file, &path)? else {
         return Err(LogError::Damage { path, offset: 0, why: "the segment's header cannot be read".into() });
     };
@@ -55,37 +57,20 @@ fn verify(dir: &Path, first: Lsn, durable: Lsn, pace: &mut Pace<'_>) -> Result<(
     Ok(())
 }
 
-/// A file that is only read, past the page cache if its file system can do that.
-struct Direct(File);
-
-impl Direct {
-    fn open(path: &Path) -> io::Result<Direct> {
-        match open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) {
-            Err(Errno::INVAL) => File::open(path).map(Direct),
-            opened => Ok(Direct(opened?.into())),
-        }
-    }
-}
-
-impl DiskFile for Direct {
+impl DiskFile for Mutex<Sectors> {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let before = offset as usize % ALIGNMENT;
-        let len = (before + buffer.len()).next_multiple_of(ALIGNMENT);
-        let mut memory = vec![0; len + ALIGNMENT];
-        let start = memory.as_ptr().align_offset(ALIGNMENT);
-        let blocks = &mut memory[start..start + len];
-        let read = retry_on_intr(|| pread(&self.0, &mut *blocks, offset - before as u64))?;
-        let filled = read.saturating_sub(before).min(buffer.len());
-        buffer[..filled].copy_from_slice(&blocks[before..before + filled]);
-        Ok(filled)
+        let mut sectors = locked(self);
+        let read = sectors.read(offset, buffer.len() as u64)?;
+        buffer[..read.len()].copy_from_slice(read);
+        Ok(read.len())
     }
 
     fn size(&self) -> io::Result<u64> {
-        self.0.size()
+        Ok(locked(self).len)
     }
 
     fn has_other_names(&self) -> io::Result<bool> {
-        self.0.has_other_names()
+        Err(ErrorKind::Unsupported.into())
     }
 
     fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {

@@ -8,6 +8,7 @@ use super::frame::{self, Chain, FrameMeta, GroupPosition, Stamp, Touch, frame_by
 use super::segment::{self, Begun, FooterLine, FooterLines, HEADER_BYTES, SegmentHeader};
 use super::spare::{self, Spare, SyncDone, SyncJob};
 use super::{LogError, LogOptions, Lsn, io_error};
+use haypile_base::knobs;
 use pages::Pages;
 use relocate::Hold;
 use sizes::{spare_capacity, usable_bytes};
@@ -378,6 +379,10 @@ impl Writer {
         !self.buffer.is_empty()
     }
 
+    pub fn pending_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Writes the buffer to the file: one write, and one more for each new segment. An error is fatal.
     ///
     /// If the disk is full, the rest stays in the buffer and the next call tries again (`is_held_up`).
@@ -410,7 +415,34 @@ impl Writer {
         self.buffer.shrink_to(BUFFER_KEEP_BYTES);
         self.written = self.next.before();
         self.in_file.store(self.written.0, Ordering::Release);
+        if knobs::are_on() {
+            self.check();
+        }
         Ok(done)
+    }
+
+    /// Asserts what holds once the buffer is written.
+    #[cold]
+    fn check(&self) {
+        let footer = segment::footer_bytes(self.lines.len()) as u64;
+        assert!(self.used + footer <= self.segment_bytes, "frames and footer fit the allocated blocks");
+        assert_eq!(
+            self.spare_capacity,
+            spare_capacity(&self.options, &self.spares),
+            "the spares have the capacity"
+        );
+        assert!(
+            self.unsynced.last().is_some_and(|(file, _)| Arc::ptr_eq(file, &self.file)),
+            "the next sync covers the file that is written"
+        );
+        assert!(
+            self.sealed.back().is_none_or(|sealed| sealed.last < self.header.first),
+            "no LSN is in two segments"
+        );
+        assert!(
+            self.groups.iter().all(|first| *first >= self.first_kept().max(self.header.open_from)),
+            "recovery would find the first frame of each open group"
+        );
     }
 
     /// Whether the last `write` found the disk full.

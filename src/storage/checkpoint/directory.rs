@@ -2,10 +2,9 @@
 //!
 //! Other nodes and other programs may use the same directory. A node removes only the files of its own backups.
 
-use super::at;
 use super::manifest::{self, Manifest, files_below};
 use super::stage::{is_of_backup, remove};
-use crate::own_files::{self, is_number};
+use crate::own_files::{self, at, is_number};
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, ErrorKind};

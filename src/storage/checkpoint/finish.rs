@@ -1,15 +1,16 @@
 //! The second step of a backup: turns the linked files into a backup directory, which gets its final name
 //! once it is complete.
 
-use super::at;
 use super::directory::{BackupDir, remove_own};
 use super::manifest::{Entry, Manifest, NodeIdentity, files_below};
 use super::stage::{Stage, StagedShard, is_of_backup, make_empty, remove};
 use super::verify::Verified;
 use crate::binlog::{self, LogOptions, Lsn, RealDisk, Resume, extract};
 use crate::disks::Disks;
+use crate::own_files::at;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::sync_dir;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
@@ -132,7 +133,7 @@ impl Gathered {
     fn give_name(&self) -> Result<PathBuf, String> {
         complete(&self.dir, self.files.clone(), &self.node, (self.time_ms, self.ends.clone()))?;
         let path = self.target.give_name(&self.dir, self.time_ms)?;
-        sync_dir(&self.target.dir).map(|()| path)
+        sync_dir(&self.target.dir).map_err(at(&self.target.dir)).map(|()| path)
     }
 }
 
@@ -207,11 +208,9 @@ fn complete(
         let shard = dir.join(format!("shard-{shard:03}"));
         // A log without segments has brought no file.
         fs::create_dir_all(shard.join("log")).map_err(at(&shard))?;
-        [shard.join("db"), shard.join("log"), shard].iter().try_for_each(|dir| sync_dir(dir))?;
+        [shard.join("db"), shard.join("log"), shard]
+            .iter()
+            .try_for_each(|dir| sync_dir(dir).map_err(at(dir)))?;
     }
     Manifest::new(node, time_ms, ends, entries).write(dir)
-}
-
-fn sync_dir(dir: &Path) -> Result<(), String> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
 }

@@ -1,6 +1,6 @@
 //! `backup.toml` lists the contents of a backup. It is written last, so a backup that has it is complete.
 
-use super::at;
+use crate::own_files::at;
 use haypile_base::util::atomic_file;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

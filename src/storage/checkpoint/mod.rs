@@ -15,11 +15,3 @@ pub use directory::{BackupDir, remove_backups};
 pub use finish::{Gathered, finish, finish_in_place};
 pub use stage::{Stage, StagedShard, is_of_backup, is_settings_file, settings_files, tidy};
 pub use verify::{Verified, verify_data_file};
-
-use std::io;
-use std::path::Path;
-
-/// The error of an operation on a file, as it is shown.
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {}", path.display(), haypile_base::util::denied::explained(error))
-}

@@ -1,16 +1,17 @@
 //! The first step of a backup: hard-links the files of a running node into a staging directory inside its
 //! data directory, and one on each of its other disks.
 
-use super::{at, manifest};
+use super::manifest;
 use crate::binlog::{Lsn, extract};
 use crate::disks::{Disks, shard_name};
-use crate::own_files::{self, is_of_shard};
+use crate::own_files::{self, at, is_of_shard};
 use crate::store::{LiveFiles, NeededLog};
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// The staging directory. Each disk has one because hard links cannot cross file systems. The
@@ -78,11 +79,7 @@ pub fn settings_files(data_dir: &Path) -> Result<Vec<(&'static str, Vec<u8>)>, S
     let mut found = Vec::new();
     for name in SETTINGS {
         let path = data_dir.join(name);
-        match fs::read(&path) {
-            Ok(content) => found.push((name, content)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(at(&path)(error)),
-        }
+        found.extend(if_there(fs::read(&path)).map_err(at(&path))?.map(|content| (name, content)));
     }
     Ok(found)
 }

@@ -1,8 +1,9 @@
 //! What LASTSAVE and INFO report about backups. The cores share it with the thread that makes a backup.
 
+use haypile_base::util::locked;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Whether a backup is being made, and how the last one went. Locked only for a moment.
@@ -37,7 +38,7 @@ pub struct LastSave {
 
 impl Saves {
     pub fn lock(&self) -> MutexGuard<'_, LastSave> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.last)
     }
 
     pub fn is_under_way(&self) -> bool {

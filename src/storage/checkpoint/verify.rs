@@ -1,8 +1,7 @@
 //! Verifies the SST files of a backup, and has the node look at its own file if one is damaged.
 
-use super::at;
 use crate::disks::Disks;
-use crate::own_files::shard_of;
+use crate::own_files::{at, shard_of};
 use crate::store::{FileError, suspect_file, verify_file};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

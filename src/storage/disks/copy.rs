@@ -1,13 +1,14 @@
 //! Copies the files of a shard to another disk while the shard is in use. Each pass copies what the earlier ones have
 //! not, so the last, during which nothing changes, is short. All calls block.
 
-use super::files::{self, at};
+use super::files;
 use super::shard_name;
 use crate::binlog::LogFiles;
 use crate::binlog::segment::HEADER_BYTES;
-use crate::own_files::{self, is_of_store, is_segment};
+use crate::own_files::{self, at, is_of_store, is_segment};
 use crate::store::LiveFiles;
 use haypile_base::slot::ShardId;
+use haypile_base::util::files::if_there;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,10 +126,9 @@ impl ShardCopy {
                 }
                 _ => Ok(0),
             };
-            match made {
-                // The archive has sent it meanwhile.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                made => copied(made.map_err(at(&to.join(name)))?)?,
+            // If it is missing, the archive has sent it meanwhile.
+            if let Some(bytes) = if_there(made).map_err(at(&to.join(name)))? {
+                copied(bytes)?;
             }
         }
         Ok(())

@@ -5,8 +5,9 @@
 //! stop waiting for them, and the next start turns the marks into `disk-failure.toml`. A shard whose
 //! damaged log is replaced has lost records too, and gets a mark of another kind.
 
-use super::files::{self, at};
+use super::files;
 use super::{DataDisk, Disks};
+use crate::own_files::at;
 use haypile_base::slot::ShardId;
 use haypile_base::util::{atomic_file, versioned};
 use serde::{Deserialize, Serialize};

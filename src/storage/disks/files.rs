@@ -2,13 +2,14 @@
 //! and `haypile.disk` on each of them, which says whose it is. All calls block.
 
 use super::DataDisk;
-use crate::own_files::{self, is_archive_link, is_of_shard, shard_of};
+use crate::own_files::{self, at, is_archive_link, is_of_shard, shard_of};
 use haypile_base::slot::ShardId;
-use haypile_base::util::{atomic_file, denied, exit, versioned};
+use haypile_base::util::files::{at_path, if_there, remove_if_there};
+use haypile_base::util::{atomic_file, exit, versioned};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 pub const LIST_FILE: &str = "disks.toml";
@@ -46,21 +47,13 @@ pub(super) struct Label {
     pub id: String,
 }
 
-/// Names the path in an error.
-pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {}", path.display(), denied::explained(error))
-}
-
 pub(super) fn sync_dir(dir: &Path) -> Result<(), String> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
+    haypile_base::util::files::sync_dir(dir).map_err(at(dir))
 }
 
 /// Removes a file, if it is there.
 pub(super) fn remove(path: &Path) -> Result<(), String> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(at(path)(error)),
-        _ => Ok(()),
-    }
+    remove_if_there(path).map_err(at(path))
 }
 
 /// Removes all that a disk has of some shards.
@@ -129,13 +122,8 @@ pub(super) fn write_list(
 /// None: the directory has no label.
 pub(super) fn read_label(dir: &Path) -> Result<Option<Label>, String> {
     let file = dir.join(DISK_FILE);
-    match fs::read_to_string(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => {
-            let label = versioned::from_toml(&read.map_err(at(&file))?, FORMAT);
-            label.map(Some).map_err(|why| format!("{}: {why}", file.display()))
-        }
-    }
+    let text = if_there(fs::read_to_string(&file)).map_err(at(&file))?;
+    text.map(|text| versioned::from_toml(&text, FORMAT).map_err(at_path(&file))).transpose()
 }
 
 /// Makes a directory a new disk of this node, and locks it.

@@ -18,6 +18,7 @@ pub use failure::{LAST_FAILURE, LastFailure};
 pub use files::{DISK_FILE, FORMAT_WITH_DISKS, LIST_FILE, listed};
 pub use forget::forget;
 
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -274,6 +275,11 @@ impl Disks {
         let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.all();
         change(&mut next)?;
+        let disks_of = |shard| next.iter().filter(|disk| disk.shards.contains(&shard)).count();
+        invariant!(
+            self.all().into_iter().flat_map(|disk| disk.shards).all(|shard| disks_of(shard) == 1),
+            "each shard stays on exactly one disk: {next:?}"
+        );
         let lost = self.state().lost.clone();
         files::write_list(&self.data_dir, &next, &lost)?;
         let mut state = self.state();

@@ -1,9 +1,9 @@
 //! Finds a node's disks at its start, and adds and removes disks as `data_dirs` says. All calls block.
 
 use super::dirs::{PROBE_FILE, check_apart, is_same};
-use super::files::{self, DISK_FILE, Listed, at};
+use super::files::{self, DISK_FILE, Listed};
 use super::{DataDisk, Disks, State, deal, failure, shard_name};
-use crate::own_files::{self, is_of_shard};
+use crate::own_files::{self, at, is_of_shard};
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 //! sent; the receiver rebuilds it from the rows.
 
 use super::StoreError;
-use super::key::{Generation, NAME_MAX_BYTES, split_element_tail};
+use super::key::{Generation, NAME_MAX_BYTES, element_head, split_element_tail};
 use super::row::{Row, Version};
 use super::scan::View;
 use bytes::Bytes;
@@ -29,6 +29,11 @@ impl Entry {
     /// Version and sub of an element's `key`; `None` if the key is too short.
     pub fn element_of(key: &[u8]) -> Option<(Version, &[u8])> {
         split_element_tail(key).map(|(_, version, sub)| (version, sub))
+    }
+
+    /// The `key` of an element.
+    pub fn element_key(name: &[u8], version: Version, sub: &[u8]) -> Bytes {
+        [&element_head(Generation::FIRST, name, version)[size_of::<u32>()..], sub].concat().into()
     }
 
     /// Decodes an entry received from another node.

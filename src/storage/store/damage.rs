@@ -20,7 +20,6 @@ pub(super) mod needed_log;
 pub(super) mod repair;
 pub(super) mod replace;
 pub(super) mod salvage;
-mod sectors;
 mod small_files;
 pub(super) mod suspects;
 pub(super) mod system_copy;

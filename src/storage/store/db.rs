@@ -228,7 +228,7 @@ impl Store {
 
     /// A job that writes a memtable to files. `number` is as for `prepare_ingest_job`.
     pub fn flush_job(&self, number: u64, frozen: Arc<FrozenMemtable>) -> FlushJob {
-        FlushJob { open: self.open.clone(), sst_builder: self.open.sst_builder.clone(), number, frozen }
+        FlushJob { open: self.open.clone(), number, frozen }
     }
 
     /// A job that has RocksDB ingest the files of a memtable, and then those of copied slots. The log must be
@@ -236,20 +236,14 @@ impl Store {
     pub fn ingest_job(&self, mut files: MemtableFiles, copied: Vec<CopiedFiles>) -> IngestJob {
         self.is_new.set(false);
         files.ingest_guard = self.until_flushed.take().or(files.ingest_guard);
-        IngestJob { open: self.open.clone(), sst_builder: self.open.sst_builder.clone(), files, copied }
+        IngestJob { open: self.open.clone(), files, copied }
     }
 
     /// A job that writes copied entries to files, which the next flush ingests. `number` names the files, and
     /// must be unique while the store is open.
     pub fn prepare_ingest_job(&self, number: u64, pieces: Vec<Piece>) -> PrepareIngestJob {
         let has_piece_family = self.open.db.has(Family::Piece);
-        PrepareIngestJob {
-            open: self.open.clone(),
-            sst_builder: self.open.sst_builder.clone(),
-            number,
-            pieces,
-            has_piece_family,
-        }
+        PrepareIngestJob { open: self.open.clone(), number, pieces, has_piece_family }
     }
 
     /// The first generation above all that have data in the files. The stored slot table does not list all of

@@ -98,20 +98,19 @@ impl Files {
 
     /// Removes what is deleted or overwritten in a range of generations, both ends included.
     pub fn compact(&self, first: Generation, last: Generation) {
-        for family in self.open.db.existing(Family::OF_SLOTS) {
-            // Only newer rows make a row garbage. An element may be garbage by itself.
-            let last_level = match family {
-                Family::Row => BottommostLevelCompaction::Skip,
-                _ => BottommostLevelCompaction::ForceOptimized,
-            };
-            compact_with(&self.open, family, Some((&prefix(first), &last_key(last))), last_level);
-        }
+        // Only newer rows make a row garbage. An element may be garbage by itself.
+        self.compact_slots(first, last, BottommostLevelCompaction::Skip);
     }
 
     /// Like `compact`, and also removes the rows that a snapshot has kept in the last level during an earlier compaction.
     pub fn compact_fully(&self, first: Generation, last: Generation) {
+        self.compact_slots(first, last, BottommostLevelCompaction::ForceOptimized);
+    }
+
+    fn compact_slots(&self, first: Generation, last: Generation, of_rows: BottommostLevelCompaction) {
         for family in self.open.db.existing(Family::OF_SLOTS) {
-            let last_level = BottommostLevelCompaction::ForceOptimized;
+            let last_level =
+                if family == Family::Row { of_rows } else { BottommostLevelCompaction::ForceOptimized };
             compact_with(&self.open, family, Some((&prefix(first), &last_key(last))), last_level);
         }
     }

@@ -17,9 +17,10 @@ use super::memtable::Memtable;
 use super::name_tables::{NameTables, NextTables};
 use super::open_db::OpenDb;
 use super::reader::ReadersBefore;
-use super::sst::{SstBuilder, SstWriter, discard};
+use super::sst::{SstWriter, discard};
 use super::system_rows::SystemRows;
 use super::wide_files::{needs_placeholders, write_placeholders};
+use haypile_base::invariant;
 use haypile_base::util::yielding;
 use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::{Path, PathBuf};
@@ -101,7 +102,6 @@ impl MemtableFiles {
 /// Writes a memtable to files, on the pool.
 pub struct FlushJob {
     pub(super) open: Arc<OpenDb>,
-    pub(super) sst_builder: Arc<SstBuilder>,
     /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) frozen: Arc<FrozenMemtable>,
@@ -144,7 +144,7 @@ impl FlushJob {
         let FrozenMemtable { memtable, own_rows, .. } = &*self.frozen;
         let file = |family: Family, made| {
             let name = format!("memtable-{}.{}", self.number, family.name());
-            self.sst_builder.writer(self.sst_builder.fresh(family), family, name, made)
+            self.open.sst_builder.writer(self.open.sst_builder.fresh(family), family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
         let (mut pieces, mut piece_bytes) = (file(Family::Piece, pieces), 0);
@@ -159,6 +159,7 @@ impl FlushJob {
             rows.put(key, value)?;
         }
         for (generation, keys) in memtable.sorted() {
+            invariant!(generation != Generation::SYSTEM, "no key is stored among the system rows");
             let mut own = GenerationSizes::default();
             for (name, written) in keys.rows() {
                 let key = row_key(generation, name);
@@ -241,7 +242,6 @@ enum IndexChange {
 /// Has RocksDB ingest the files of a memtable, and then those of copied slots. Runs on a pool thread.
 pub struct IngestJob {
     pub(super) open: Arc<OpenDb>,
-    pub(super) sst_builder: Arc<SstBuilder>,
     pub(super) files: MemtableFiles,
     pub(super) copied: Vec<CopiedFiles>,
 }
@@ -258,6 +258,10 @@ pub enum Ingested {
 impl IngestJob {
     /// Takes a few milliseconds of disk time, plus a few for each 100 MB to warm the block cache.
     pub fn run(mut self) -> Result<Ingested, StoreError> {
+        invariant!(
+            matches!(self.files.files.last(), Some((Family::Row, _))),
+            "the rows, which complete a flush, are ingested last"
+        );
         self.files.frozen.readers.keep_state(&self.open);
         self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state));
         while let Some((family, path)) = self.files.files.first() {
@@ -301,7 +305,7 @@ impl IngestJob {
         let range = &self.files.contents.ranges[family as usize];
         let mut placeholders = [None, None];
         let written = match needs_placeholders(&self.open, family, range)? {
-            true => write_placeholders(&self.sst_builder, family, &range.1, &mut placeholders),
+            true => write_placeholders(&self.open.sst_builder, family, &range.1, &mut placeholders),
             false => Ok(()),
         };
         let placeholders = placeholders.iter().filter_map(Option::as_deref);

@@ -10,7 +10,7 @@ use super::expiries::ExpiryEntry;
 use super::key::{Family, Generation, is_piece, prefix};
 use super::memtable::KeyName;
 use super::open_db::OpenDb;
-use super::sst::{SstBuilder, discard};
+use super::sst::discard;
 use haypile_base::util::entropy;
 use rocksdb::IngestExternalFileOptions;
 use std::path::PathBuf;
@@ -26,7 +26,6 @@ pub struct Piece {
 /// Writes pieces to SST files, on the pool.
 pub struct PrepareIngestJob {
     pub(super) open: Arc<OpenDb>,
-    pub(super) sst_builder: Arc<SstBuilder>,
     /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) pieces: Vec<Piece>,
@@ -121,8 +120,8 @@ impl PrepareIngestJob {
         let options = self
             .open
             .large_indexes
-            .applied_to(family, self.sst_builder.lasting(family, compresses).clone())?;
-        let mut file = self.sst_builder.writer(&options, family, name, made);
+            .applied_to(family, self.open.sst_builder.lasting(family, compresses).clone())?;
+        let mut file = self.open.sst_builder.writer(&options, family, name, made);
         for (generation, entry) in entries {
             if let EntryParts::Row { name, row } = entry.parts()? {
                 let expiries = row.expire_ms.into_iter().chain(row.field_expire_ms);

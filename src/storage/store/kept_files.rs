@@ -4,6 +4,7 @@
 //! the store would never open again. So they get a second name first, and their own back before the next opening. If
 //! the record is lost after all, RocksDB deletes them then.
 
+use haypile_base::util::files::{if_there, sync_dir};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -30,17 +31,13 @@ pub(super) fn keep(dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn bring_back(dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
+    for entry in if_there(fs::read_dir(dir))?.into_iter().flatten() {
         let kept = entry?.path();
         if kept.extension().is_some_and(|kind| kind == KEPT) {
             let own = kept.with_extension("sst");
             if own.try_exists()? { fs::remove_file(&kept) } else { fs::rename(&kept, own) }?;
             // The next MANIFEST names the file, and is synced.
-            fs::File::open(dir)?.sync_all()?;
+            sync_dir(dir)?;
         }
     }
     Ok(())

@@ -67,7 +67,8 @@ fn level0_compact_files(family: Family) -> usize {
 /// it deletes. The space reserved for a full disk covers no more.
 const L0_COMPACT_MEMTABLES: usize = 4;
 /// How far compaction may fall behind before the shard adds no more files. RocksDB itself is given no such bound.
-pub(super) const L0_FILES_MAX: u64 = 32;
+/// Writes are paced to use about half of it, and the rest is for compactions that take longer than usual.
+pub(super) const L0_FILES_MAX: u64 = 64;
 pub(super) const PENDING_MAX_BYTES: u64 = 64 << 30;
 
 /// A file is compacted soon if `DELETIONS_NEAR` of `ENTRIES_NEAR` neighbouring entries are tombstones,

@@ -11,8 +11,9 @@ use super::key::Family;
 use super::options::{SharedMemory, StoreOptions, family_options};
 use super::sizes::Sizes;
 use haypile_base::util::fast_paths::FastPath;
+use haypile_base::util::locked;
 use rocksdb::Options;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// A flush has many pieces if they take one in so many bytes of a full memtable.
 const PART_OF_MEMTABLE: usize = 4;
@@ -41,7 +42,7 @@ impl PieceFamily {
         }
         let Sizes { entries, data_bytes, .. } = Sizes::of(db, Family::Element)?;
         let is_useful = (self.memtable_bytes..=entries * SMALL_BYTES).contains(&data_bytes);
-        let options = self.options.lock().unwrap_or_else(PoisonError::into_inner).take_if(|_| is_useful);
+        let options = locked(&self.options).take_if(|_| is_useful);
         let dir = db.path().display();
         match options.map(|options| db.create(Family::Piece, &options)) {
             Some(Ok(())) => tracing::info!(%dir, "long strings now have a column family of their own"),

@@ -7,9 +7,11 @@ use super::damage::lost::Lost;
 use super::erase::DeadElements;
 use super::expiries::ExpiryEntry;
 use super::files::Files;
+use super::key::Family;
 use super::key::{Generation, row_key};
 use super::lookup::{Cached, get_row, reading};
 use super::memtable::KeyName;
+use super::options::block_bytes;
 use super::row::{Row, Version};
 use super::scan::{Due, RowItem, Step, View};
 use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
@@ -58,19 +60,74 @@ pub struct Sample {
     pub next_in_index: Option<ExpiryEntry>,
 }
 
+/// Finds the size of a sample's rows in the files. RocksDB knows only how well all rows compress together, and those of
+/// one table may differ from that a hundredfold.
+#[derive(Default)]
+struct RowSizes {
+    /// Of each row, before compression.
+    bytes: Vec<usize>,
+    block: Vec<u8>,
+    /// The sum of `bytes` for the rows of `block`.
+    block_bytes: usize,
+    blocks: usize,
+    /// The same for all blocks that were compressed, and what became of them.
+    plain_bytes: usize,
+    packed_bytes: usize,
+}
+
+impl RowSizes {
+    /// One block in so many is compressed.
+    const BLOCKS: usize = 8;
+
+    fn add(&mut self, name: &[u8], row: &Row, bytes: usize) {
+        self.bytes.push(bytes);
+        self.block_bytes += bytes;
+        if self.blocks.is_multiple_of(Self::BLOCKS) {
+            self.block.extend_from_slice(name);
+            row.encode_into(&mut self.block);
+        }
+        if self.block_bytes < block_bytes(Family::Row) {
+            return;
+        }
+        if !self.block.is_empty() {
+            // This fails if the block does not shrink.
+            let packed = zstd_safe::compress(&mut vec![0; self.block.len()][..], &self.block, 1);
+            self.packed_bytes += packed.unwrap_or(self.block.len());
+            self.plain_bytes += self.block_bytes;
+        }
+        self.block.clear();
+        (self.blocks, self.block_bytes) = (self.blocks + 1, 0);
+    }
+
+    /// The `compression` of all rows holds while it is plausible, since it includes indexes, filters and files with
+    /// LZ4.
+    fn add_to(self, mut sample: Sample, mut compression: f64) -> Sample {
+        assert_eq!(self.bytes.len(), sample.rows.len());
+        if self.plain_bytes > 0 {
+            let own = self.packed_bytes as f64 / self.plain_bytes as f64;
+            let heads = (self.bytes.len() * HEAD_BYTES) as f64 / self.bytes.iter().sum::<usize>() as f64;
+            compression = compression.clamp(0.9 * own, 3.0 * own + heads);
+        }
+        for (row, bytes) in sample.rows.iter_mut().zip(self.bytes) {
+            row.bytes += (bytes as f64 * compression).ceil() as u64;
+        }
+        sample
+    }
+}
+
 impl Files {
     /// Reads as many of these runs as a sample needs, past the block cache. `compression` is from `row_compression`.
     pub fn sample(&self, runs: &[(Generation, RunStart)], compression: f64) -> Result<Sample, StoreError> {
         // Any rows will do.
         let view = View::new(&self.open.db, ReadTier::All, None, false).knowing(Lost::default());
-        let (mut sample, mut read_bytes) = (Sample::default(), 0);
+        let (mut sample, mut sizes, mut read_bytes) = (Sample::default(), RowSizes::default(), 0);
         for (generation, start) in runs {
             let (end, end_bytes) = (sample.rows.len() + RUN_ROWS, read_bytes + RUN_BYTES);
             // A few runs of long rows must still give enough to choose from.
             let least = sample.rows.len() + ROWS_MIN / runs.len();
             let mut next = RunStart::First;
             let mut visit = |item: RowItem<'_>| {
-                let (row, cost_bytes) = self.sampled(*generation, item.name, &item.row()?, compression);
+                let (row, cost_bytes) = self.sampled(*generation, item.name, &item.row()?, &mut sizes);
                 read_bytes += cost_bytes;
                 sample.rows.push(row);
                 let goes_on =
@@ -99,7 +156,7 @@ impl Files {
                 break;
             }
         }
-        Ok(sample)
+        Ok(sizes.add_to(sample, compression))
     }
 
     /// Picks rows that expire at random from a part of the time index, which begins behind `after`. `generations` must be
@@ -131,34 +188,36 @@ impl Files {
         }
         let mut read = reading(ReadTier::All);
         read.fill_cache(false);
+        let mut sizes = RowSizes::default();
         for (expire_ms, generation, name) in picked {
             // The entry may be stale, or be that of a field.
             if let Cached::Found(row) =
                 get_row(&self.open.db, &Lost::default(), &read, &row_key(generation, &name))?
                 && row.expire_ms == Some(expire_ms)
             {
-                sample.rows.push(self.sampled(generation, &name, &row, compression).0);
+                sample.rows.push(self.sampled(generation, &name, &row, &mut sizes).0);
             }
         }
-        Ok(sample)
+        Ok(sizes.add_to(sample, compression))
     }
 
-    /// Also returns the work that it was to read the row, in bytes.
+    /// Leaves the size of the row itself to `sizes`. Also returns the work that it was to read the row, in bytes.
     fn sampled(
         &self,
         generation: Generation,
         name: &[u8],
         row: &Row,
-        compression: f64,
+        sizes: &mut RowSizes,
     ) -> (SampledRow, usize) {
         let row_bytes = HEAD_BYTES + name.len() + row.weight();
+        sizes.add(name, row, row_bytes);
         let elements = row.version().map(|version| {
             self.element_bytes(&DeadElements { incarnation: generation, name: name.into(), version })
         });
         let sampled = SampledRow {
             generation,
             name: KeyName::from_slice(name),
-            bytes: (row_bytes as f64 * compression).ceil() as u64 + elements.unwrap_or(0),
+            bytes: elements.unwrap_or(0),
             expire_ms: row.expire_ms,
             large_version: row
                 .large_version()

@@ -4,6 +4,7 @@ use super::StoreError;
 use super::key::{Family, Key};
 use super::options::{DELETIONS_NEAR, ENTRIES_NEAR, block_bytes};
 use super::sst_file::{SstFile, takes_direct_writes};
+use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_base::util::yielding;
 use rocksdb::Options;
 use std::path::{Path, PathBuf};
@@ -35,10 +36,7 @@ impl SstBuilder {
             doing: "preparing the directory for new files",
             cause: format!("{}: {error}", dir.display()),
         };
-        match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => {}
-        }
+        if_there(std::fs::remove_dir_all(&dir)).map_err(failed)?;
         std::fs::create_dir(&dir).map_err(failed)?;
         let trial = dir.join("trial");
         let is_direct = takes_direct_writes(&trial);
@@ -186,9 +184,7 @@ impl<'a> SstWriter<'a> {
 
 /// Deletes a file that RocksDB has not ingested.
 pub(super) fn discard(path: &Path) {
-    if let Err(error) = std::fs::remove_file(path)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
+    if let Err(error) = remove_if_there(path) {
         tracing::warn!(path = %path.display(), %error, "could not remove an unused SST file");
     }
 }

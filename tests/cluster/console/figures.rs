@@ -9,9 +9,9 @@ use haypile_tests::nodes::eventually;
 use haypile_tests::{args, old};
 use serde_json::{Value as Json, json};
 
-const MARKUP: &str = "<img/src=x/onerror=document.title='caught'>";
+pub const MARKUP: &str = "<img/src=x/onerror=document.title='caught'>";
 
-fn api(node: &Server, path: &str) -> Json {
+pub fn api(node: &Server, path: &str) -> Json {
     let answer = said(node, &format!("GET /api/{path}"), "X-Haypile: 1\r\n", "");
     let body = answer.strip_prefix("HTTP/1.1 200 ").and_then(|rest| rest.split_once("\r\n\r\n"));
     serde_json::from_str(body.unwrap_or_else(|| panic!("{answer}")).1).expect("it is JSON")

@@ -208,6 +208,7 @@ fn what_cannot_be_meant_is_refused_by_name() {
         ("shop", "resources: {limits: {memory: 500m}}", "resources.limits.memory is 500m"),
         ("shop", "storage: {size: 10GB}", "storage.size must be a quantity"),
         ("shop", "port: \"80\"", "port must be a whole number from 1024"),
+        ("shop", "config: {cluster_backup: /data/backups}", "config.cluster_backup must begin with s3://"),
         ("shop", "port: 9321", "port and adminPort must differ"),
         ("shop", "password: 12345", "password"),
         ("shop", "replicas: null", "replicas"),
@@ -217,4 +218,15 @@ fn what_cannot_be_meant_is_refused_by_name() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains(why), "{values}: {said}");
     }
+}
+
+#[test]
+fn scheduled_backups_get_their_location_and_credentials() {
+    let values =
+        "{s3SecretName: store, config: {cluster_backup: 's3://bucket/shop', cluster_backup_keep: 14}}";
+    let Some(objects) = rendered("shop", values, &[]) else { return };
+    let config = text(&object(&objects, "ConfigMap", "shop-haypile")["data"]["haypile.toml"]);
+    assert!(config.contains("cluster_backup = \"s3://bucket/shop\"\ncluster_backup_keep = 14"), "{config}");
+    let pod = &object(&objects, "StatefulSet", "shop-haypile")["spec"]["template"]["spec"];
+    assert_eq!(pod["containers"][0]["envFrom"], json!([{"secretRef": {"name": "store"}}]));
 }

@@ -478,6 +478,27 @@ fn a_stop_in_the_middle_of_a_piece_leaves_no_gap_in_the_archive() {
 }
 
 #[test]
+fn the_backups_of_a_cluster_may_be_in_an_s3_store() {
+    let (store, options) =
+        (Store::start(), Options::shards(1).with(&["--cluster-copies", "1", "--default-slot-num", "4"]));
+    let cluster = haypile_tests::nodes::cluster::Cluster::start(1, &options);
+    let run = |words: &str| {
+        let (mut command, environment) = (Command::new(haypile_binary()), store.environment("secret"));
+        command.envs(environment.iter().filter_map(|pair| pair.split_once('=')));
+        let output = command.arg("cluster").args(words.split(' ')).arg(&cluster.url).output().unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+    };
+    let mut client = cluster.nodes[0].client();
+    for (key, how) in [("a", ""), ("b", " --full"), ("c", "")] {
+        assert_eq!(client.must(&args!["SET", key, key]), Value::ok());
+        run(&format!("backup s3://bucket/shop --keep 1{how}"));
+    }
+    run("restore s3://bucket/shop --table 0 --as back");
+    client.ask("SELECT 1");
+    assert_eq!(client.ask("MGET a b c").items(), ["a", "b", "c"].map(Value::bulk));
+}
+
+#[test]
 fn an_archive_may_be_in_an_s3_store() {
     const ARCHIVE: &str = "s3://bucket/nodes/one";
     let store = Store::start();

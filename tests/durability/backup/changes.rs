@@ -2,6 +2,7 @@
 
 use super::archive::{archived, archiving, has_base, now_ms, restored_at, shown};
 use super::*;
+use haypile_tests::clock::Clock;
 
 /// For a restored node: with as many shards as it has.
 fn as_it_is() -> Options {
@@ -168,26 +169,10 @@ fn an_archive_goes_on_when_the_node_comes_back_from_another() {
     assert_eq!(node.server.client().ask("DBSIZE").int(), Some(90));
 }
 
-/// A library that lets a process see the wall clock an hour ahead.
-const AHEAD: &str = r"
-    #include <sys/syscall.h>
-    #include <time.h>
-    #include <unistd.h>
-    int clock_gettime(clockid_t clock, struct timespec *time) {
-        int result = syscall(SYS_clock_gettime, clock, time);
-        if (clock == CLOCK_REALTIME) time->tv_sec += 3600;
-        return result;
-    }
-";
-
 #[test]
 fn a_clock_that_was_set_back_while_the_node_was_stopped_loses_no_write() {
-    let dir = temporary();
-    let (source, library) = (dir.path().join("clock.c"), dir.path().join("clock.so"));
-    fs::write(&source, AHEAD).expect("it is ours");
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o", text(&library), text(&source)]).status();
-    assert!(built.expect("what links the tests can be run").success());
-    let under = vec!["env".to_owned(), format!("LD_PRELOAD={}", text(&library))];
+    let clock = Clock::ahead_by(3600);
+    let under = clock.under();
     // The archive has seen the later time, or only the log has.
     for is_archived in [true, false] {
         let place = temporary();

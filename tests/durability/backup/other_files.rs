@@ -71,9 +71,13 @@ fn an_archive_in_a_directory_leaves_other_files() {
     let of_other_node = files_below(&inner);
 
     let mut server = Server::start(archiving(1, text(place.path())));
+    // A running node removes its own directories when they are empty, also between `mkdir` and the file.
+    archived(&server);
+    server.terminate();
     let in_data_dir =
         ["archive/2025/sales.csv", "archive/base/photo.jpg", "archive/upload-me", "archive/sending/a/b"];
     let in_data_dir = OtherFiles::put(&server.data_dir(), &in_data_dir);
+    server.restart();
     archived(&server);
     let left = LEFT.map(|name| place.path().join(name));
     for file in &left {

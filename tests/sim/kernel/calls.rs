@@ -21,6 +21,7 @@ pub const NATIVE: &[i64] = &[
 pub const ANSWERED: &[(i64, i32)] = &[
     (SYS_sched_setaffinity, 0), (SYS_setpriority, 0), (SYS_ioprio_set, 0), (SYS_mlock2, 0), (SYS_fadvise64, 0),
     (SYS_readahead, 0), (SYS_sync_file_range, 0), (SYS_sched_setscheduler, 0), (SYS_setitimer, 0),
+    (SYS_sched_setattr, 0),
     (SYS_clone3, ENOSYS), (SYS_rseq, ENOSYS), (SYS_io_uring_setup, ENOSYS), (SYS_copy_file_range, ENOSYS),
     (SYS_sendfile, ENOSYS), (SYS_splice, ENOSYS), (SYS_epoll_pwait2, ENOSYS), (SYS_membarrier, ENOSYS),
     (SYS_renameat2, ENOSYS), (SYS_sysinfo, ENOSYS), (SYS_pidfd_open, ENOSYS), (SYS_getcpu, ENOSYS),

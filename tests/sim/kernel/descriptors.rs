@@ -232,7 +232,7 @@ impl Kernel {
                 self.changed(id);
             }
             Kind::Orders => {
-                return self.obey(&String::from_utf8_lossy(&bytes)).map_or(error(EINVAL), |()| written);
+                return self.obey(caller, &String::from_utf8_lossy(&bytes)).unwrap_or(error(EINVAL));
             }
             Kind::Epoll(_) | Kind::Random => return error(EINVAL),
         }

@@ -53,7 +53,7 @@ impl Kernel {
             SYS_write | SYS_writev
                 if first <= 2 && self.file(caller).is_ok_and(|file| sys::appends(&file)) =>
             {
-                Ok(Outcome::Native)
+                Ok(if caller.call.number == SYS_write { self.write_log(caller) } else { Outcome::Native })
             }
             SYS_fsync | SYS_fdatasync if is_real => Ok(Outcome::Return(0)),
             SYS_pread64 | SYS_write | SYS_writev | SYS_pwrite64 | SYS_pwritev | SYS_fallocate

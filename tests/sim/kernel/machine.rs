@@ -16,9 +16,18 @@ pub struct Machine {
     pub unreached: u32,
     /// What each sync takes beyond the usual time.
     pub slowness: u64,
+    pub starving: Option<Starving>,
     pub aim: Option<Aim>,
     /// The kill or power cut of `aim` comes before its next call.
     pub is_doomed: bool,
+}
+
+/// Some threads get no CPU for a while whenever they have waited.
+#[derive(Clone, Copy)]
+pub struct Starving {
+    /// A bit for each thread id, modulo 64.
+    pub threads: u64,
+    pub longest: u64,
 }
 
 /// A fault that comes with one of the next calls of some kind.

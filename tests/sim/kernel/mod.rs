@@ -6,6 +6,7 @@ mod descriptors;
 mod disk;
 mod files;
 mod libraries;
+mod logs;
 mod machine;
 mod network;
 mod orders;

@@ -29,6 +29,8 @@ pub struct Socket {
     sent: VecDeque<(u64, Packet)>,
     sent_bytes: usize,
     has_timer: bool,
+    /// By the order `hold`.
+    is_held: bool,
     /// For how many seconds the other end has not been there.
     silence: u64,
 }
@@ -163,8 +165,32 @@ impl Kernel {
         }
     }
 
+    pub fn hold_some(&mut self, from: usize, to: usize) {
+        for id in self.all_sockets() {
+            let ends = (self.object(id).machine, self.socket(id).peer.map(|(_, machine)| machine));
+            if ends == (from, Some(to)) && !self.socket(id).is_local && self.rng.bool() {
+                self.socket(id).is_held = true;
+            }
+        }
+    }
+
+    pub fn heal(&mut self, machine: usize) {
+        self.machines[machine].unreached = 0;
+        for id in self.all_sockets() {
+            if self.object(id).machine == machine {
+                self.socket(id).is_held = false;
+            }
+        }
+        self.send_again();
+    }
+
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.machines[from].unreached & 1 << to == 0 && !self.machines[to].is_off
+    }
+
+    /// Whether what this socket sends to that machine is held back now. The socket may be gone.
+    fn is_held_back(&self, id: u64, from: usize, to: usize) -> bool {
+        !self.reaches(from, to) || self.find_socket(id).is_some_and(|socket| socket.is_held)
     }
 
     pub fn deliver(&mut self, id: u64) {
@@ -175,7 +201,7 @@ impl Kernel {
             _ if has_nothing => {}
             None if !self.try_connect(id, machine) => return,
             None => drop(self.socket(id).sent.pop_front()),
-            Some((_, other)) if !self.reaches(machine, other) => return,
+            Some((_, other)) if self.is_held_back(id, machine, other) => return,
             Some((peer, _)) => {
                 let (_, packet) = self.socket(id).sent.pop_front().expect("it is not empty");
                 self.arrive(id, peer, packet);
@@ -254,7 +280,7 @@ impl Kernel {
     pub fn close_socket(&mut self, id: u64) {
         let machine = self.object(id).machine;
         let is_off = self.machines[machine].is_off;
-        let is_held = self.socket(id).peer.is_some_and(|(_, other)| !self.reaches(machine, other));
+        let is_held = self.socket(id).peer.is_some_and(|(_, other)| self.is_held_back(id, machine, other));
         let socket = self.socket(id);
         match std::mem::replace(&mut socket.state, State::Broken) {
             State::Listening(waiting) => waiting.into_iter().for_each(|accepted| {
@@ -297,7 +323,8 @@ impl Kernel {
         for id in self.all_sockets() {
             let Some((peer, other)) = self.socket(id).peer.filter(|_| self.is_open(id)) else { continue };
             let machine = self.object(id).machine;
-            let is_reached = self.reaches(machine, other) && self.reaches(other, machine);
+            let is_reached =
+                !self.is_held_back(id, machine, other) && !self.is_held_back(peer, other, machine);
             let is_there = is_reached
                 && self
                     .find_socket(peer)

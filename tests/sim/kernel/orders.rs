@@ -5,19 +5,22 @@
 //! | `power-cut M` | Its processes and connections vanish, and its disk loses any part of what was not synced. |
 //! | `pause M`, `resume M` | None of its threads runs in between. |
 //! | `cut M N` | Packets from M to N are held back. |
+//! | `hold M N` | The same for about half of the connections that are open now, as when one of several routes fails. |
 //! | `heal M` | The packets of M arrive again, also the old ones. |
 //! | `reset M N` | The connections between them are reset. |
 //! | `fill M BYTES [copy-on-write]`, `empty M` | Its disk has only so much room left, or enough again. |
 //! | `slow M MILLISECONDS` | Each sync takes so much longer. |
+//! | `starve M MILLISECONDS` | About a quarter of its threads go on up to so much too late after each wait, as when CPUs are scarce. 0 ends that. |
 //! | `flip M FILE OFFSET`, `zero M FILE OFFSET` | A bit of that byte flips, or its block of 4 KiB becomes zeroes, if that is synced. |
 //! | `step M MILLISECONDS` | Its wall clock jumps, also back. |
 //! | `drift M MILLIONTHS` | Its clocks are so much too fast, or too slow. |
 //! | `aim M TARGET COUNT EFFECT` | So many calls of a kind pass: `read`, `write`, `sync`, `name` or `send`. The next one fails (`error`), or is its last (`kill`, `power-cut`). |
 //! | `spare M` | Takes `aim` back. |
+//! | `await M MILLISECONDS [MESSAGE]` | Returns when M logs that message, or after so long. Without one, the rarer a message is, the likelier it ends the wait. |
 
 use super::disk::Harm;
-use super::machine::{Aim, Effect, Machine, Target};
-use super::state::{Kernel, MILLISECOND, SECOND, Wait};
+use super::machine::{Aim, Effect, Machine, Starving, Target};
+use super::state::{Caller, Kernel, MILLISECOND, Outcome, SECOND, Wait};
 
 pub const DEVICE: &str = "/dev/sim";
 
@@ -38,7 +41,7 @@ fn aim(target: &str, count: &str, effect: &str) -> Option<Aim> {
 
 impl Kernel {
     /// `None` if the order is not understood.
-    pub fn obey(&mut self, order: &str) -> Option<()> {
+    pub fn obey(&mut self, caller: &Caller, order: &str) -> Option<Outcome> {
         let words: Vec<&str> = order.split(' ').collect();
         let [verb, number, rest @ ..] = &words[..] else { return None };
         let number = machine(number)?;
@@ -50,10 +53,8 @@ impl Kernel {
             ("pause", []) if number > 0 => it.is_paused = true,
             ("resume", []) => self.resume(number),
             ("cut", [other]) => it.unreached |= 1 << machine(other)?,
-            ("heal", []) => {
-                it.unreached = 0;
-                self.send_again();
-            }
+            ("hold", [other]) => self.hold_some(number, machine(other)?),
+            ("heal", []) => self.heal(number),
             ("reset", [other]) => self.reset_between(number, machine(other)?),
             ("fill", [bytes, kind @ ..]) => {
                 (it.disk.room, it.disk.copies_on_write) =
@@ -65,6 +66,11 @@ impl Kernel {
             }
             ("empty", []) => it.disk.room = None,
             ("slow", [time]) => it.slowness = time.parse::<u64>().ok()? * MILLISECOND,
+            ("starve", ["0"]) => it.starving = None,
+            ("starve", [time]) => {
+                let threads = self.rng.u64(..) & self.rng.u64(..);
+                it.starving = Some(Starving { threads, longest: time.parse::<u64>().ok()? * MILLISECOND });
+            }
             ("step", [time]) => {
                 let clock = it.clock.at(now);
                 clock.wall = clock.wall.checked_add_signed(time.parse::<i64>().ok()? * MILLISECOND as i64)?;
@@ -72,9 +78,12 @@ impl Kernel {
             ("drift", [millionths]) => it.clock.at(now).drift = millionths.parse().ok()?,
             ("aim", [target, count, effect]) if number > 0 => it.aim = Some(aim(target, count, effect)?),
             ("spare", []) => (it.aim, it.is_doomed) = (None, false),
+            ("await", [time, message @ ..]) => {
+                return Some(self.await_log(caller, number, time.parse().ok()?, message.join(" ")));
+            }
             _ => return None,
         }
-        Some(())
+        Some(Outcome::Return(order.len() as i64))
     }
 
     fn resume(&mut self, machine: usize) {

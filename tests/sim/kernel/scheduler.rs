@@ -1,5 +1,6 @@
 //! Chooses the thread that runs, and moves the time. All other threads stand in a call that is not answered yet.
 
+use super::machine::Starving;
 use super::state::{Caller, Kernel, MICROSECOND, MILLISECOND, Outcome, SECOND, Thread, Timer, Wait};
 use super::sys::{Call, Memory};
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ impl Kernel {
     /// Returns the exit code of the first process.
     pub fn run(&mut self) -> Result<u8, String> {
         let began = Instant::now();
+        let seconds = std::env::var("SIM_SECONDS").ok().and_then(|text| text.parse::<u64>().ok());
         self.await_calls(self.first_process, 1, |_, call| Thread::new(call.thread, call, 0))?;
         loop {
             if let Some(code) = self.exit_code {
@@ -25,6 +27,9 @@ impl Kernel {
                     Timer::Deliver(socket) => self.deliver(socket),
                     Timer::KeepAlive if self.now > TIME_MAX || began.elapsed() > REAL_TIME_MAX => {
                         return Err("the program does not end".into());
+                    }
+                    Timer::KeepAlive if seconds.is_some_and(|seconds| self.now >= seconds * SECOND) => {
+                        return Ok(0);
                     }
                     Timer::KeepAlive => self.keep_alive(),
                 }
@@ -44,6 +49,13 @@ impl Kernel {
     fn step(&mut self, id: i32) -> Result<(), String> {
         let Thread { process, call, began, phase, .. } = *self.thread(id);
         let machine = self.process(process).machine;
+        let has_waited = std::mem::take(&mut self.thread(id).has_waited);
+        let starving = self.machines[machine].starving.filter(|of| of.threads >> (id % 64) & 1 == 1);
+        if let Some(Starving { longest, .. }) = starving.filter(|_| has_waited) {
+            let until = self.now + self.between(longest / 30, longest);
+            self.block(id, None, Some(until));
+            return Ok(());
+        }
         let caller = Caller { call, args: call.args, memory: Memory(id), process, machine, began, phase };
         let outcome = match self.machines[machine].is_paused {
             true => Outcome::Block(Some(Wait::Resume(machine)), None),
@@ -54,6 +66,7 @@ impl Kernel {
             Outcome::Native => None,
             Outcome::Block(wait, until) => {
                 self.block(id, wait, until);
+                self.thread(id).has_waited = true;
                 return Ok(());
             }
             Outcome::Handled => return Ok(()),

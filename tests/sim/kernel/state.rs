@@ -1,6 +1,7 @@
 //! All that the simulated kernel knows, and how threads wait in it.
 
 use super::descriptors::{Descriptor, Object};
+use super::logs::Logs;
 use super::machine::Machine;
 use super::sys::{Call, Handle, Listener, Memory};
 use super::vdso::ClockPage;
@@ -35,6 +36,7 @@ pub struct Kernel {
     pub objects: BTreeMap<u64, Object>,
     pub machines: Vec<Machine>,
     pub chances: Chances,
+    pub logs: Logs,
     last_number: u64,
 }
 
@@ -82,6 +84,8 @@ pub struct Thread {
     pub phase: u8,
     /// The futex that is woken when the thread ends.
     pub exit_futex: u64,
+    /// Its call has waited since it was last tried.
+    pub has_waited: bool,
     wait: Option<Wait>,
     timer: Option<(u64, u64)>,
 }
@@ -165,7 +169,7 @@ impl Trace {
 
 impl Thread {
     pub fn new(process: i32, call: Call, exit_futex: u64) -> Thread {
-        Thread { process, call, began: 0, phase: 0, exit_futex, wait: None, timer: None }
+        Thread { process, call, began: 0, phase: 0, exit_futex, has_waited: false, wait: None, timer: None }
     }
 }
 
@@ -199,6 +203,7 @@ impl Kernel {
             objects: BTreeMap::new(),
             machines: (0..Machine::COUNT).map(|_| Machine::default()).collect(),
             chances,
+            logs: Logs::default(),
             last_number: 0,
         })
     }

@@ -80,12 +80,22 @@ pub fn short(bytes: &[u8]) -> String {
 }
 
 type Words = Vec<Vec<u8>>;
+type Make = fn(&mut Generator) -> Words;
 
 /// The source of a family's commands.
 enum Source {
     Lines(&'static [Line]),
-    Code(fn(&mut Generator) -> Words),
+    Code(Make),
 }
+
+/// Commands that replace whole keys or tables, and so must reach every cache, with their families.
+const REPLACING: [(Make, &str); 5] = [
+    (Generator::any_type, "DEL"),
+    (Generator::two_keys, "RENAME"),
+    (Generator::two_keys, "COPY"),
+    (Generator::whole_database, "SWAPDB"),
+    (Generator::whole_database, "FLUSHDB"),
+];
 
 /// Relative frequency of each family.
 const FAMILIES: &[(u32, Source)] = &[
@@ -182,6 +192,8 @@ pub struct Generator {
     keys_max: usize,
     /// Names of commands, with their families.
     favourites: Vec<(usize, Vec<u8>)>,
+    /// One of `REPLACING`, which comes often between the others.
+    replacing: Option<(Make, &'static str)>,
 }
 
 impl Generator {
@@ -194,6 +206,7 @@ impl Generator {
             newest_ms: 0,
             weights,
             favourites: Vec::new(),
+            replacing: None,
             keys_max: usize::MAX,
             transactions: 20,
         }
@@ -212,6 +225,7 @@ impl Generator {
                 names.into_iter().filter(|name| self.rng.random_bool(share) && !name.starts_with(b"EVAL"));
             self.favourites.extend(chosen.map(|name| (family, name)));
         }
+        self.replacing = REPLACING.choose(&mut self.rng).copied().filter(|_| self.rng.random_bool(0.6));
         self.keys_max = *[1, 2, usize::MAX].choose(&mut self.rng).expect("not empty");
         self.transactions = *[20, 20, 200].choose(&mut self.rng).expect("not empty");
     }
@@ -251,6 +265,11 @@ impl Generator {
     }
 
     fn family(&mut self) -> Words {
+        if let Some((make, name)) = self.replacing.filter(|_| self.rng.random_bool(0.04))
+            && let Some(args) = (0..100).map(|_| make(self)).find(|args| args[0] == name.as_bytes())
+        {
+            return args;
+        }
         if !self.favourites.is_empty() && self.rng.random_bool(0.7) {
             let (family, name) = self.favourites.choose(&mut self.rng).expect("not empty").clone();
             if let Some(args) = (0..100).map(|_| self.of_family(family)).find(|args| args[0] == name) {

@@ -4,12 +4,10 @@
 use super::short;
 use super::xinfo::without_defaults;
 use crate::harness::Value;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Replies that contain a time may differ by the time between the two commands.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-static CLOCK_TOLERANCE_MS: AtomicI64 = AtomicI64::new(CLOCK_TOLERANCE.as_millis() as i64);
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 /// Any later time in milliseconds can only come from the clock.
 const THIS_CENTURY_MS: i64 = 1_700_000_000_000;
 /// The bytes of a HyperLogLog that cache its count, which Redis updates in PFCOUNT.
@@ -132,16 +130,16 @@ impl Rule {
         )
     }
 
-    /// Compares two replies, as far as that is possible without further commands.
-    pub fn judge(self, ours: &Raw, theirs: &Raw) -> Verdict {
+    /// Compares two replies, as far as that is possible without further commands. Times may differ by `tolerance`.
+    pub fn judge(self, ours: &Raw, theirs: &Raw, tolerance: Duration) -> Verdict {
         if ours.1 == theirs.1 {
             return Verdict::Same;
         }
         let same = match self {
             _ if errors_alike(&ours.0, &theirs.0) => true,
-            Rule::Clock { unit_ms } => within_clock(&ours.0, &theirs.0, unit_ms),
+            Rule::Clock { unit_ms } => within_clock(&ours.0, &theirs.0, unit_ms, tolerance),
             Rule::Idle => match (ours.0.int(), theirs.0.int()) {
-                (Some(a), Some(b)) if a >= 0 && b >= 0 => a <= b + CLOCK_TOLERANCE_MS.load(Relaxed) / 1_000,
+                (Some(a), Some(b)) if a >= 0 && b >= 0 => a <= b + tolerance.as_secs() as i64,
                 _ => false,
             },
             Rule::Encoding if ours.0.bytes().and(theirs.0.bytes()).is_some() => return Verdict::SameForType,
@@ -165,7 +163,9 @@ impl Rule {
                 (Some(a), Some(b)) => registers(a).is_some() && registers(a) == registers(b),
                 _ => false,
             },
-            Rule::StreamState => same_but_for_clock(&without_defaults(&ours.0), &without_defaults(&theirs.0)),
+            Rule::StreamState => {
+                same_but_for_clock(&without_defaults(&ours.0), &without_defaults(&theirs.0), tolerance)
+            }
             _ => false,
         };
         if same { Verdict::Same } else { Verdict::Differs }
@@ -220,16 +220,10 @@ pub fn difference(ours: &Raw, theirs: &Raw) -> String {
     format!(" haypile: {}\n   redis: {}", short(&ours.1), short(&theirs.1))
 }
 
-/// The two servers may have run a command so far apart, and expiry times keep that difference. A simulated network can
-/// take seconds for one pipeline.
-pub fn note_time_between(between: Duration) {
-    CLOCK_TOLERANCE_MS.fetch_max(1_000 + between.as_millis() as i64, Relaxed);
-}
-
-fn within_clock(ours: &Value, theirs: &Value, unit_ms: i64) -> bool {
+fn within_clock(ours: &Value, theirs: &Value, unit_ms: i64, tolerance: Duration) -> bool {
     match (ours.int(), theirs.int()) {
         (Some(a), Some(b)) if a >= 0 && b >= 0 => {
-            a.abs_diff(b) <= (CLOCK_TOLERANCE_MS.load(Relaxed) / unit_ms) as u64
+            a.abs_diff(b) <= (tolerance.as_millis() as i64 / unit_ms) as u64
         }
         _ => ours == theirs,
     }
@@ -300,7 +294,7 @@ fn registers(bytes: &[u8]) -> Option<[&[u8]; 2]> {
 
 /// Integers that are a time or a duration may differ a little, and the figures of Redis's radix tree are
 /// ignored.
-fn same_but_for_clock(ours: &Value, theirs: &Value) -> bool {
+fn same_but_for_clock(ours: &Value, theirs: &Value, tolerance: Duration) -> bool {
     match (ours, theirs) {
         (Value::Array(a), Value::Array(b)) => {
             let pending =
@@ -309,7 +303,7 @@ fn same_but_for_clock(ours: &Value, theirs: &Value) -> bool {
                 && (0..a.len()).all(|at| {
                     let since = pending && at == 2 || at > 0 && named(&a[at - 1], &[b"idle", b"inactive"]);
                     let inner = at > 0 && named(&a[at - 1], &[b"radix-tree-keys", b"radix-tree-nodes"]);
-                    inner || same_moment(&a[at], &b[at], since)
+                    inner || same_moment(&a[at], &b[at], since, tolerance)
                 })
         }
         (Value::Map(a), Value::Map(b)) => {
@@ -317,17 +311,20 @@ fn same_but_for_clock(ours: &Value, theirs: &Value) -> bool {
                 && a.iter().zip(b).all(|((key, value), (other_key, other))| {
                     let inner = named(key, &[b"radix-tree-keys", b"radix-tree-nodes"]);
                     key == other_key
-                        && (inner || same_moment(value, other, named(key, &[b"idle", b"inactive"])))
+                        && (inner
+                            || same_moment(value, other, named(key, &[b"idle", b"inactive"]), tolerance))
                 })
         }
         _ => ours == theirs,
     }
 }
 
-fn same_moment(ours: &Value, theirs: &Value, since: bool) -> bool {
+fn same_moment(ours: &Value, theirs: &Value, since: bool, tolerance: Duration) -> bool {
     match (ours.int(), theirs.int()) {
-        (Some(a), Some(b)) if since || a.min(b) > THIS_CENTURY_MS => within_clock(ours, theirs, 1) || a == b,
-        _ => same_but_for_clock(ours, theirs),
+        (Some(a), Some(b)) if since || a.min(b) > THIS_CENTURY_MS => {
+            within_clock(ours, theirs, 1, tolerance) || a == b
+        }
+        _ => same_but_for_clock(ours, theirs, tolerance),
     }
 }
 

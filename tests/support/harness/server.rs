@@ -94,7 +94,10 @@ impl Options {
 
     /// Switches a fast path off, such as `write-batch`.
     pub fn without(mut self, fast_path: &str) -> Options {
-        self.under.extend(["env".to_owned(), format!("HAYPILE_WITHOUT={fast_path}")]);
+        match self.under.iter_mut().find(|word| word.starts_with("HAYPILE_WITHOUT=")) {
+            Some(others) => *others = format!("{others},{fast_path}"),
+            None => self.under.extend(["env".to_owned(), format!("HAYPILE_WITHOUT={fast_path}")]),
+        }
         self
     }
 
@@ -154,6 +157,9 @@ impl Options {
 
 /// With this variable, such as `HAYPILE_IO_BACKEND=epoll`, all servers of the tests wait for their sockets in another way.
 const IO_BACKEND: &str = "HAYPILE_IO_BACKEND";
+
+/// Servers inherit this variable. Even when it is empty, they check their invariants.
+const KNOBS: &str = "HAYPILE_KNOBS";
 
 /// Offset of the admin port: the last port of the block.
 const ADMIN_PORT: u16 = 15;
@@ -348,11 +354,35 @@ impl Server {
         tasks.map(stat).all(|stat| stat.map_or(true, stopped))
     }
 
-    /// The end of the server's output since its first start.
+    /// The end of the server's output since its first start, without the lines that are meant for the stress test.
     pub fn log_tail(&self) -> String {
-        let text = fs::read(self.log_path()).unwrap_or_default();
-        let from = text.len().saturating_sub(LOG_TAIL_BYTES);
-        String::from_utf8_lossy(&text[from..]).into_owned()
+        self.log_tail_of(LOG_TAIL_BYTES)
+    }
+
+    /// As `log_tail`, with about so many bytes.
+    pub fn log_tail_of(&self, bytes: usize) -> String {
+        let (log, mut tail) = (self.log(), String::new());
+        let marks = [" agreed: ", " sometimes: ", " acknowledged: ", " truncated: "];
+        let is_for_people =
+            |line: &&str| !(line.contains(" INFO ") && marks.iter().any(|mark| line.contains(mark)));
+        for line in log.split_inclusive('\n').rev().filter(is_for_people) {
+            tail.insert_str(0, line);
+            if tail.len() >= bytes {
+                break;
+            }
+        }
+        tail
+    }
+
+    fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
+    }
+
+    /// The first panic in any run of the server, with the beginning of its backtrace.
+    fn first_panic(&self) -> Option<String> {
+        let log = self.log();
+        let lines: Vec<&str> = log[log.find("panicked at ")?..].lines().take(30).collect();
+        Some(format!("the server at port {} has {}", self.port(), lines.join("\n")))
     }
 
     pub fn log_path(&self) -> PathBuf {
@@ -388,6 +418,14 @@ impl Drop for Server {
         }
         if std::thread::panicking() {
             eprintln!("--- output of {:?}:\n{}", self.options, self.log_tail());
+            if let Some(text) = self.first_panic() {
+                eprintln!("--- {text}");
+            }
+        } else if std::env::var_os(KNOBS).is_some()
+            && let Some(text) = self.first_panic()
+        {
+            // A failover or a restart may have hidden the broken invariant from the test.
+            panic!("{text}");
         }
     }
 }

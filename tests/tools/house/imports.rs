@@ -65,14 +65,25 @@ impl Imports {
     }
 
     /// The groups of modules that reach each other, after their paths are cut to this length. A module may use those
-    /// inside it: they are its parts, and may in turn use what they have in common.
+    /// inside it: they are its parts, and may in turn use what they have in common. So only a circle that needs both
+    /// of these kinds of use is allowed.
     pub fn circles(&self, depth: usize) -> Vec<String> {
+        let mut circles = self.circles_without(depth, |from, to| to.starts_with(from));
+        circles.extend(self.circles_without(depth, |from, to| from.starts_with(to)));
+        circles.into_iter().collect()
+    }
+
+    fn circles_without(
+        &self,
+        depth: usize,
+        is_left_out: fn(&[String], &[String]) -> bool,
+    ) -> BTreeSet<String> {
         let mut edges: BTreeMap<&[String], BTreeSet<&[String]>> = BTreeMap::new();
         for (file, paths) in &self.used {
             let from = &file[..depth.min(file.len())];
             let used =
                 paths.iter().filter_map(|path| self.definer(path)).map(|to| &to[..depth.min(to.len())]);
-            edges.entry(from).or_default().extend(used.filter(|to| !to.starts_with(from)));
+            edges.entry(from).or_default().extend(used.filter(|to| !is_left_out(from, to)));
         }
         let mut reached: BTreeMap<&[String], BTreeSet<&[String]>> = BTreeMap::new();
         for &module in edges.keys() {
@@ -85,7 +96,7 @@ impl Imports {
             let back = all.iter().filter(|other| reached[**other].contains(module));
             back.map(|other| other.join("::")).collect::<Vec<_>>().join(" ")
         });
-        circles.collect::<BTreeSet<_>>().into_iter().collect()
+        circles.collect()
     }
 
     /// By struct: how many files have `impl` blocks of it.

@@ -43,12 +43,36 @@ impl Source {
         !self.module.iter().any(|name| ["tests", "compat", "deprecated"].contains(&name.as_str()))
     }
 
+    /// The assertions and the lines, with comments, outside of tests.
+    pub fn shipped_assertions_and_lines(&self) -> (usize, usize) {
+        if self.module.iter().any(|name| ["tests", "testing"].contains(&name.as_str())) {
+            return (0, 0);
+        }
+        let macros = ["assert", "assert_eq", "assert_ne", "invariant", "agreed"];
+        let asserts = |call: &&[String]| macros.contains(&call[0].as_str()) && call[1..] == ["!", "("];
+        let end = self.text.find("#[cfg(test)]\nmod tests {").unwrap_or(self.text.len());
+        (self.tokens().windows(3).filter(asserts).count(), self.text[..end].lines().count())
+    }
+
+    /// The names of the functions, types and constants that are declared `pub`.
+    pub fn public_items(&self) -> impl Iterator<Item = &str> {
+        const KEYWORDS: [&str; 9] =
+            ["async", "unsafe", "const", "static", "fn", "struct", "enum", "trait", "type"];
+        let declared = self.text.lines().filter_map(|line| line.trim_start().strip_prefix("pub "));
+        let items = declared.filter(|rest| words(rest).next().is_some_and(|word| KEYWORDS.contains(&word)));
+        items.filter_map(|rest| words(rest).find(|word| !KEYWORDS.contains(word)))
+    }
+
     /// Names, braces, `::` and other punctuation. Comments, literals and items under `#[cfg(test)]` are left out.
     pub fn tokens(&self) -> Vec<String> {
         let mut tokens = Vec::new();
         flatten(self.text.parse().unwrap_or_else(|error| panic!("{}: {error}", self.path)), &mut tokens);
         tokens
     }
+}
+
+pub fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').filter(|word| !word.is_empty())
 }
 
 fn flatten(stream: TokenStream, out: &mut Vec<String>) {

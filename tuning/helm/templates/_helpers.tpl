@@ -82,6 +82,13 @@ data_dir = "/data/node"
 {{- if lt $replicas (int .Values.registryNodes) -}}
 {{- fail "replicas must be at least registryNodes" -}}
 {{- end -}}
+{{- range $key := list "cluster_backup" "cluster_archive" -}}
+{{- with get (default dict $.Values.config) $key -}}
+{{- if not (hasPrefix "s3://" (toString .)) -}}
+{{- fail (printf "config.%s must begin with s3://, since the pods share no directory" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- if eq (include "haypile.port" .) (include "haypile.adminPort" .) -}}
 {{- fail "port and adminPort must differ" -}}
 {{- end -}}

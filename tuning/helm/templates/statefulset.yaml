@@ -46,14 +46,7 @@ spec:
         seccompProfile:
           {{- toYaml . | nindent 10 }}
         {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        {{- $name := . }}
-        {{- if kindIs "map" . }}{{ $name = .name }}{{ end }}
-        - name: {{ include "haypile.verbatim" (list "image.pullSecrets" $name) | quote }}
-        {{- end }}
-      {{- end }}
+      {{- include "haypile.scheduling" . }}
       affinity:
         {{- if .Values.affinity }}
         {{- toYaml .Values.affinity | nindent 8 }}
@@ -67,32 +60,13 @@ spec:
                   matchLabels:
                     {{- include "haypile.selector" . | nindent 20 }}
         {{- end }}
-      {{- with include "haypile.strings" .Values.nodeSelector }}
-      nodeSelector:
-        {{- . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- range . }}
-        {{- $toleration := include "haypile.strings" (omit . "tolerationSeconds") | fromYaml }}
-        {{- if not (kindIs "invalid" .tolerationSeconds) }}
-        {{- $seconds := include "haypile.integer" (list "tolerationSeconds" .tolerationSeconds 0 2147483647) }}
-        {{- $_ := set $toleration "tolerationSeconds" (int64 $seconds) }}
-        {{- end }}
-        - {{ toJson $toleration }}
-        {{- end }}
-      {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: haypile
-          {{- $tag := include "haypile.verbatim" (list "image.tag" .Values.image.tag) | default .Chart.AppVersion }}
-          image: "{{ .Values.image.repository }}:{{ $tag }}"
-          {{- with .Values.image.pullPolicy }}
-          imagePullPolicy: {{ . }}
-          {{- end }}
+          {{- include "haypile.image" . }}
           # The entrypoint appends them to `haypile server --config /etc/haypile/haypile.toml`.
           args:
             - --port={{ include "haypile.port" . }}
@@ -116,6 +90,11 @@ spec:
                 secretKeyRef:
                   name: {{ include "haypile.secret" . | quote }}
                   key: {{ include "haypile.verbatim" (list "password.key" .Values.password.key) | quote }}
+          {{- with include "haypile.verbatim" (list "s3SecretName" .Values.s3SecretName) }}
+          envFrom:
+            - secretRef:
+                name: {{ . | quote }}
+          {{- end }}
           ports:
             - name: redis
               containerPort: {{ include "haypile.port" . }}

@@ -1,59 +1,67 @@
-//! Membership of the registry's Raft group: how the group is formed, and how a new node replaces a lost
-//! member.
+//! How the nodes that the URL names form the registry's Raft group, and how they join it until the cluster
+//! chooses the voters itself.
 
 use super::member::Member;
-use super::{Candidate, Id, NodeFacts, RegistryRequest, RegistryResponse};
-use haypile_base::slot::assignment::Peer;
-use haypile_io::peer::is_own_address;
+use super::{Candidate, Id, NodeFacts, RegistryRequest, RegistryResponse, invitations};
+use crate::registry::voters::ChosenBy;
+use haypile_base::util::locked;
 use openraft::{BasicNode, ChangeMembers};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The interval for a node that the URL does not name.
 const UNNAMED_CHECK_EVERY: Duration = Duration::from_secs(10);
-/// How long a new member may take to catch up.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(20);
 
 impl Member {
-    /// Keeps this node a member of the Raft group, if the URL names it.
+    /// Runs until the process ends.
     pub async fn take_part(&self) {
+        let (mut complete_since, mut rests_until) = (None, Instant::now());
         loop {
-            let result = self.check_membership().await;
-            let pause = *result.as_ref().unwrap_or(&CHECK_EVERY);
+            let metrics = self.raft.metrics().borrow().clone();
+            // Raft does not tell a member that it was removed, so it would stand for election for ever.
+            self.raft.runtime_config().elect(self.votes());
+            if metrics.current_leader != Some(self.id) {
+                locked(&self.wanted).take();
+            }
+            let (is_in_use, has_joined, chosen_by) = {
+                let known = self.url.known();
+                (known.is_in_use, known.cluster_id.is_some(), known.chosen_by)
+            };
+            let follows_url = is_in_use && (!has_joined || chosen_by == Some(ChosenBy::Url));
+            let result = match (metrics.running_state, metrics.current_leader) {
+                (Err(error), _) => Err(format!("it needs a new start: {error}")),
+                (_, Some(leader)) if leader == self.id => {
+                    self.lead().await.map_err(|why| format!("the registry's voters do not change yet: {why}"))
+                }
+                (_, Some(_)) if self.votes() => Ok(()),
+                _ if !follows_url || Instant::now() < rests_until => Ok(()),
+                _ => self
+                    .form_or_join(&mut complete_since)
+                    .await
+                    .map(|pause| rests_until = Instant::now() + pause),
+            };
             self.note(result.err());
-            sleep(pause).await;
+            sleep(CHECK_EVERY).await;
         }
     }
 
     fn note(&self, failed: Option<String>) {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trouble = locked(&self.trouble);
         match &failed {
             Some(why) if failed != *trouble => {
-                tracing::warn!(why, "this node does not keep the registry yet");
+                tracing::warn!(why, "this node's part of the registry waits");
             }
-            None if trouble.is_some() => tracing::info!("this node keeps the registry"),
+            None if trouble.is_some() => tracing::info!("this node's part of the registry waits no more"),
             _ => {}
         }
         *trouble = failed;
     }
 
-    /// Forms or joins the group if necessary. Returns when to check again.
-    async fn check_membership(&self) -> Result<Duration, String> {
-        let metrics = self.raft.metrics().borrow().clone();
-        if let Err(error) = metrics.running_state {
-            return Err(format!("it needs a new start: {error}"));
-        }
-        let is_voter = metrics.membership_config.voter_ids().any(|id| id == self.id);
-        if is_voter && metrics.current_leader.is_some() {
-            if metrics.current_leader == Some(self.id) {
-                self.end_change().await?;
-            }
-            return Ok(CHECK_EVERY);
-        }
-        let servers = &self.url.servers;
+    /// Returns when to check again. `complete_since` is since when all nodes of the URL are ready to form the group.
+    async fn form_or_join(&self, complete_since: &mut Option<Instant>) -> Result<Duration, String> {
+        let (servers, since) = (&self.url.servers, complete_since.take());
         let (answers, silent) = self.ask_all().await?;
         // The URL may use another name for this node than its configuration does.
         let own = answers.iter().find(|(_, facts)| facts.id == self.id);
@@ -68,7 +76,9 @@ impl Member {
             };
         };
         if answers.values().any(|facts| facts.has_begun) {
-            self.join(Candidate { id: self.id, address, servers: servers.clone() }).await?;
+            if self.url.known().chosen_by == Some(ChosenBy::Url) {
+                self.join(Candidate { id: self.id, address, servers: servers.clone() }).await?;
+            }
             return Ok(CHECK_EVERY);
         }
         if !silent.is_empty() {
@@ -82,8 +92,9 @@ impl Member {
                 "the configuration of {server} names other nodes for it, or in another order"
             ));
         }
+        let since = complete_since.insert(since.unwrap_or_else(Instant::now));
         // Only the first node of the URL initialises the group, so that two groups cannot form.
-        if address == servers[0] {
+        if address == servers[0] && since.elapsed() >= invitations::WAIT {
             let members: BTreeMap<Id, BasicNode> =
                 answers.iter().map(|(at, facts)| (facts.id, BasicNode::new(at))).collect();
             self.raft.initialize(members).await.map_err(|error| error.to_string())?;
@@ -94,8 +105,8 @@ impl Member {
     /// Asks each node of the URL about itself. Returns the responses by address, and the errors of the
     /// others.
     async fn ask_all(&self) -> Result<(BTreeMap<&String, NodeFacts>, Vec<String>), String> {
-        let (mut answers, mut silent, config) = (BTreeMap::new(), Vec::new(), self.url.config());
-        let is_own = |server: &String| Peer::parse(server).is_some_and(|peer| is_own_address(&config, &peer));
+        let (mut answers, mut silent) = (BTreeMap::new(), Vec::new());
+        let is_own = |server: &String| self.url.is_own(server);
         for server in &self.url.servers {
             // This node may be unable to reach itself at the address that the others use.
             let response = match is_own(server) {
@@ -121,17 +132,6 @@ impl Member {
         Ok((answers, silent))
     }
 
-    /// Completes a membership change. If the leader died between its two steps, the group is left in joint
-    /// consensus, where it needs a majority of both the old and the new members.
-    async fn end_change(&self) -> Result<(), String> {
-        let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
-        let members = self.raft.metrics().borrow().membership_config.membership().clone();
-        match &members.get_joint_config()[..] {
-            [_, .., last] => self.change(ChangeMembers::ReplaceAllVoters(last.clone())).await.map(drop),
-            _ => Ok(()),
-        }
-    }
-
     /// Asks the leader to add this node to the group.
     async fn join(&self, candidate: Candidate) -> Result<(), String> {
         let mut why = "the nodes that keep it have no leader".to_owned();
@@ -150,8 +150,8 @@ impl Member {
         Err(why)
     }
 
-    /// Adds a node to the group, on the leader. Returns true once it is a voter.
-    pub async fn admit(&self, candidate: Candidate) -> Result<bool, String> {
+    /// Adds a node to the group, on the leader. Returns once it is a voter.
+    pub async fn admit(&self, candidate: Candidate) -> Result<(), String> {
         let _one = self.changing.try_lock().map_err(|_| "another node is being taken in")?;
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
@@ -159,7 +159,7 @@ impl Member {
         let address_of = |id: &Id| membership.get_node(id).map_or("", |node| &*node.addr);
         let Candidate { id, address, servers } = candidate;
         if voters.contains(&id) && address_of(&id) == address {
-            return Ok(true);
+            return Ok(());
         }
         if !self.is_at(&address, id).await {
             return Err(format!("the node that leads does not reach it at {address}"));
@@ -172,40 +172,130 @@ impl Member {
             let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
             return self.change(moved).await;
         }
+        if address_of(&self.id) == address {
+            // The candidate would replace this node, and a leader never removes itself.
+            self.note_own_move(&address).await?;
+            return Err(format!("the node that leads was at {address}, and has only now noted its move"));
+        }
         let replaced = match voters.iter().find(|voter| address_of(voter) == address) {
             Some(lost) => Some(*lost),
             None if servers.len() > voters.len() => None,
-            None => Some(self.lost(&servers, voters.iter().map(|voter| (*voter, address_of(voter)))).await?),
+            None => {
+                let voters = Vec::from_iter(voters.iter().map(|voter| (*voter, address_of(voter))));
+                Some(self.lost(&servers, &voters).await?)
+            }
         };
         tracing::info!(address, ?replaced, "another node is to keep the registry");
-        let copied = timeout(CATCH_UP_WAIT, self.raft.add_learner(id, node, true)).await;
-        copied.map_err(|_| "it does not catch up")?.map_err(|error| error.to_string())?;
+        self.catch_up(id, &address).await?;
         let stays = voters.into_iter().filter(|voter| Some(*voter) != replaced).chain([id]);
         self.change(ChangeMembers::ReplaceAllVoters(stays.collect())).await
     }
 
-    /// Finds a member that can be replaced: the URL does not name it, and it does not answer.
-    async fn lost(&self, servers: &[String], voters: impl Iterator<Item = (Id, &str)>) -> Result<Id, String> {
-        let mut there = Vec::new();
-        for (id, address) in voters {
-            if !servers.iter().any(|server| server == address) && !self.is_at(address, id).await {
+    /// Logs the address that the leader has now. Other members ask for that when they join again, but a leader does not.
+    async fn note_own_move(&self, left: &str) -> Result<(), String> {
+        let (answers, _) = Box::pin(self.ask_all()).await?;
+        let own = answers.iter().find(|(at, facts)| facts.id == self.id && **at != left);
+        let (own, _) = own.ok_or_else(|| {
+            format!("the node that leads has left {left} for none of the addresses that are to keep it")
+        })?;
+        self.change(ChangeMembers::SetNodes(BTreeMap::from([(self.id, BasicNode::new(own))]))).await
+    }
+
+    /// Finds a member that can be replaced: it does not answer, and the URL does not name its address, or another
+    /// member has moved there.
+    async fn lost(&self, servers: &[String], voters: &[(Id, &str)]) -> Result<Id, String> {
+        for &(id, address) in voters {
+            let is_taken = voters.iter().any(|(other, at)| *other != id && *at == address);
+            let is_named = servers.iter().any(|server| server == address);
+            if (is_taken || !is_named) && !self.is_at(address, id).await {
                 return Ok(id);
             }
-            there.push(address);
         }
+        let there = Vec::from_iter(voters.iter().map(|(_, address)| *address));
         Err(format!("{} keep it, and none of them is lost", there.join(", ")))
     }
+}
 
-    async fn is_at(&self, address: &str, id: Id) -> bool {
-        id == self.id
-            || matches!(self.links.ask_soon(address, RegistryRequest::Who).await, Ok(RegistryResponse::Is(facts)) if facts.id == id)
+#[cfg(test)]
+mod tests {
+    use super::super::{Envelope, RegistryUrl};
+    use super::*;
+    use haypile_base::resp::encode;
+    use haypile_io::peer::client::Client;
+    use std::path::Path;
+    use std::sync::{Arc, Mutex};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::task::{LocalSet, spawn_local};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Answers HAYPILE-REGISTRY as a node does, until the connection ends.
+    async fn answer(member: Arc<Member>, stream: TcpStream) {
+        let (requests, mut replies) = stream.into_split();
+        let mut requests = Client::new(tokio::io::join(requests, tokio::io::sink()), 1 << 20);
+        while let Ok(words) = requests.read().await {
+            let request: Envelope = serde_json::from_str(&words.items()[1].text()).expect("a member sent it");
+            let mut reply = Vec::new();
+            match member.respond(request.ask).await {
+                Ok(response) => encode::bulk(&serde_json::to_vec(&response).expect("it is JSON"), &mut reply),
+                Err(why) => reply.extend(format!("-ERR {why}\r\n").bytes()),
+            }
+            if replies.write_all(&reply).await.is_err() {
+                break;
+            }
+        }
     }
 
-    async fn change(&self, members: ChangeMembers<Id, BasicNode>) -> Result<bool, String> {
-        let changed = timeout(CATCH_UP_WAIT, self.raft.change_membership(members, false)).await;
-        changed
-            .map_err(|_| "most of those that keep it do not answer")?
-            .map_err(|error| error.to_string())?;
-        Ok(true)
+    /// The member never asks to join by itself, because its URL is not in use.
+    fn start(file: &Path, servers: &[String], listener: TcpListener) -> Arc<Member> {
+        let (config, known) = (Mutex::default(), Mutex::default());
+        let url = RegistryUrl { cluster: "shop".into(), servers: servers.to_vec(), config, known };
+        let member = Member::start(Arc::new(url), file).expect("it starts");
+        let served = member.clone();
+        spawn_local(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                spawn_local(answer(served.clone(), stream));
+            }
+        });
+        member
+    }
+
+    #[tokio::test]
+    async fn a_leader_stays_a_voter_when_a_new_node_has_its_earlier_address() {
+        let test = async {
+            let dir = tempfile::tempdir().expect("there is a temporary directory");
+            let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+            for _ in 0..3 {
+                let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+                servers.push(listener.local_addr().expect("it is bound").to_string());
+                listeners.push(listener);
+            }
+            let [new, other, leader] = ["new", "other", "leader"]
+                .map(|name| start(&dir.path().join(name), &servers, listeners.remove(0)));
+            // The leader has swapped addresses with a member that has also lost its directory, and so is `new` now.
+            let lost: Id = 0;
+            let logged = [leader.id, other.id, lost].into_iter().zip(servers.iter().map(BasicNode::new));
+            leader.raft.initialize(BTreeMap::from_iter(logged)).await.expect("it is new");
+            // `other` cannot win, since it does not reach the leader.
+            leader.raft.wait(Some(PATIENCE)).current_leader(leader.id, "it leads").await.expect("it wins");
+
+            let candidate = Candidate { id: new.id, address: servers[0].clone(), servers: servers.clone() };
+            let until = Instant::now() + PATIENCE;
+            while let Err(why) = leader.admit(candidate.clone()).await {
+                assert!(Instant::now() < until, "{why}");
+                sleep(Duration::from_millis(50)).await;
+            }
+            let wait = other.raft.wait(Some(PATIENCE));
+            let joined = wait.metrics(
+                |now| matches!(&now.membership_config.membership().get_joint_config()[..], [voters] if voters.contains(&new.id)),
+                "the new node votes",
+            );
+            joined.await.expect("it was admitted");
+            let voters = other.logged_voters();
+            assert_eq!(voters.sets, [BTreeSet::from([new.id, other.id, leader.id])]);
+            assert_eq!(voters.addresses[&leader.id], servers[2]);
+        };
+        LocalSet::new().run_until(test).await;
     }
 }

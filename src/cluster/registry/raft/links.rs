@@ -2,6 +2,7 @@
 
 use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types};
 use haypile_base::slot::assignment::Peer;
+use haypile_base::util::locked;
 use haypile_io::peer::PeerNode;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -14,7 +15,7 @@ use openraft::{BasicNode, Snapshot, Vote};
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, ThreadId};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -31,21 +32,21 @@ pub struct Links {
 }
 
 /// Idle connections, by the thread that opened them and by server. A connection works only while the runtime
-/// of its thread runs.
-type Idle = HashMap<(ThreadId, String), Vec<PeerNode>>;
+/// of its thread runs, so each entry also says whether that thread is alive.
+type Idle = HashMap<(ThreadId, String), (Weak<()>, Vec<PeerNode>)>;
+
+thread_local!(static ALIVE: Arc<()> = Arc::default());
 
 impl Links {
     pub fn new(url: Arc<RegistryUrl>) -> Arc<Links> {
         Arc::new(Links { url, idle: Mutex::default() })
     }
 
-    fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, server: &str, node: PeerNode) {
-        let mut idle = self.idle();
-        let there = idle.entry((thread::current().id(), server.to_owned())).or_default();
+        let mut idle = locked(&self.idle);
+        idle.retain(|_, (thread, _)| thread.strong_count() > 0);
+        let new = || (ALIVE.with(Arc::downgrade), Vec::new());
+        let (_, there) = idle.entry((thread::current().id(), server.to_owned())).or_insert_with(new);
         if there.len() < IDLE_MAX {
             there.push(node);
         }
@@ -70,9 +71,13 @@ impl Links {
     /// Sends a request. If the caller gives up, the connection is dropped, because a response is still due on
     /// it.
     async fn ask(self: &Arc<Links>, server: &str, ask: RegistryRequest) -> io::Result<RegistryResponse> {
-        let request = serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), ask })?;
+        let cluster_id = self.url.known().cluster_id.clone();
+        let request =
+            serde_json::to_string(&Envelope { cluster: self.url.cluster.clone(), cluster_id, ask })?;
         let words = ["HAYPILE-REGISTRY", &request];
-        let idle = self.idle().get_mut(&(thread::current().id(), server.to_owned())).and_then(Vec::pop);
+        let idle = locked(&self.idle)
+            .get_mut(&(thread::current().id(), server.to_owned()))
+            .and_then(|(_, all)| all.pop());
         // An idle connection may have been closed meanwhile.
         let answered = match idle {
             Some(mut node) => node.ask(&words).await.ok().map(|said| (node, said)),

@@ -4,13 +4,17 @@
 use super::links::{Links, Network};
 use super::state::Change;
 use super::store::Store;
-use super::{ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types};
-use openraft::error::{ForwardToLeader, RaftError};
-use openraft::{BasicNode, Config, Raft, Snapshot, SnapshotPolicy, TryAsRef};
+use super::{ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, invitations};
+use crate::registry::voters::{VOTERS, VoterChange, Voters};
+use haypile_base::invariant;
+use haypile_base::util::locked;
+use openraft::error::{CheckIsLeaderError, ForwardToLeader, RaftError};
+use openraft::{BasicNode, Config, LogId, Raft, Snapshot, SnapshotPolicy, StoredMembership, TryAsRef};
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -45,6 +49,10 @@ pub struct Member {
     heard: Mutex<BTreeMap<String, Instant>>,
     /// Held while the members change.
     pub changing: tokio::sync::Mutex<()>,
+    /// On the leader: the change that comes next.
+    pub wanted: Mutex<Option<VoterChange>>,
+    /// The leader sends nothing, so that another one is elected.
+    pub steps_down: AtomicBool,
     pub trouble: Mutex<Option<String>>,
 }
 
@@ -66,7 +74,8 @@ impl Member {
                     Ok(member) => {
                         let member = Arc::new(member);
                         drop(started.send(Ok(member.clone())));
-                        tokio::join!(member.take_part(), member.end_leases(), member.bound_log());
+                        let invite = invitations::send(&member.url, &member.links);
+                        tokio::join!(member.take_part(), member.end_leases(), member.bound_log(), invite);
                     }
                     Err(why) => drop(started.send(Err(why))),
                 }
@@ -96,8 +105,36 @@ impl Member {
         let network = Network(links.clone());
         let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
-        let (heard, changing, trouble) = (Mutex::default(), tokio::sync::Mutex::default(), Mutex::default());
-        Ok(Member { url, links, id, raft, store, heard, changing, trouble })
+        let (heard, changing, wanted, steps_down, trouble) = Default::default();
+        Ok(Member { url, links, id, raft, store, heard, changing, wanted, steps_down, trouble })
+    }
+
+    /// Whether this node leads, and has lately heard from a quorum.
+    pub fn leads(&self) -> bool {
+        let metrics = self.raft.metrics().borrow().clone();
+        let is_alone = metrics.membership_config.voter_ids().eq([self.id]);
+        let is_heard = metrics.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) < SILENCE);
+        let answers = !self.steps_down.load(Ordering::Relaxed) && !self.store.lags();
+        metrics.state.is_leader() && metrics.running_state.is_ok() && answers && (is_alone || is_heard)
+    }
+
+    /// The voters by this node's own log, which ends where the node was removed.
+    pub fn logged_voters(&self) -> Voters {
+        voters_of(&self.raft.metrics().borrow().membership_config, None)
+    }
+
+    /// The newest voters that this node knows of.
+    pub fn voters(&self) -> Option<Voters> {
+        let logged = Some(self.logged_voters()).filter(|voters| !voters.addresses.is_empty());
+        self.url.known().voters.clone().into_iter().chain(logged).max_by_key(|voters| voters.index)
+    }
+
+    pub fn last_log(&self) -> Option<LogId<Id>> {
+        self.store.last_log()
+    }
+
+    pub fn votes(&self) -> bool {
+        self.voters().is_some_and(|voters| voters.ids().contains(&self.id))
     }
 
     /// The addresses of the other members, as far as this node knows.
@@ -108,7 +145,12 @@ impl Member {
     }
 
     pub fn troubles(&self) -> Vec<String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        let strangers = Vec::from_iter(self.url.known().strangers.clone()).join(", ");
+        let second = format!(
+            "a second cluster of this name runs at {strangers}: stop those nodes, or take them out of `cluster`"
+        );
+        let trouble = locked(&self.trouble).clone();
+        trouble.into_iter().chain((!strangers.is_empty()).then_some(second)).collect()
     }
 
     pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
@@ -125,43 +167,47 @@ impl Member {
             // The request is for an earlier member at this address, whose votes and log are lost.
             return Err("another node was here, which kept the registry".into());
         }
+        if let Some(elsewhere) = self.redirect(&ask).await? {
+            return Ok(elsewhere);
+        }
         Ok(match ask {
-            RegistryRequest::Who => RegistryResponse::Is(NodeFacts {
-                id: self.id,
-                has_begun: raft.is_initialized().await.map_err(|error| error.to_string())?,
-                servers: self.url.servers.clone(),
-            }),
-            RegistryRequest::Read => match raft.ensure_linearizable().await {
-                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.without_bulk()),
-                Err(error) => led_by(&error)?,
-            },
-            RegistryRequest::Get(keys) => match raft.ensure_linearizable().await {
-                Ok(_) => RegistryResponse::Entries(self.store.applied().state.content.only(&keys)),
-                Err(error) => led_by(&error)?,
-            },
+            RegistryRequest::Who => RegistryResponse::Is(self.facts().await?),
+            RegistryRequest::Invite(invitation) => {
+                invitations::receive(&self.url, invitation);
+                RegistryResponse::Done(true)
+            }
+            RegistryRequest::Read => {
+                let applied = self.store.applied();
+                let voters = serde_json::to_string(&voters_of(&applied.membership, Some(self.id)));
+                let voters = voters.map_err(|error| error.to_string())?;
+                RegistryResponse::Entries(applied.state.content.without_bulk().with(VOTERS, voters))
+            }
+            RegistryRequest::Get(keys) => {
+                RegistryResponse::Entries(self.store.applied().state.content.only(&keys))
+            }
             RegistryRequest::Change(Change::Lease(lease, seconds)) => {
                 let response = self.write(Change::Lease(lease.clone(), seconds)).await?;
                 // Otherwise it would count as a lease of an earlier leader, and would end too soon.
                 if matches!(response, RegistryResponse::Done(true)) {
-                    self.heard().insert(lease, Instant::now());
+                    locked(&self.heard).insert(lease, Instant::now());
                 }
                 response
             }
             RegistryRequest::Change(change) => self.write(change).await?,
-            RegistryRequest::KeepAlive(lease) => match raft.ensure_linearizable().await {
-                Ok(_) => {
-                    let lasts = self.store.applied().state.leases.contains_key(&lease);
-                    if lasts {
-                        self.heard().insert(lease, Instant::now());
-                    }
-                    RegistryResponse::Done(lasts)
+            RegistryRequest::KeepAlive(lease) => {
+                let lasts = self.store.applied().state.leases.contains_key(&lease);
+                if lasts {
+                    locked(&self.heard).insert(lease, Instant::now());
                 }
-                Err(error) => led_by(&error)?,
-            },
-            RegistryRequest::Join(candidate) => match raft.ensure_linearizable().await {
-                Ok(_) => RegistryResponse::Done(self.admit(candidate).await?),
-                Err(error) => led_by(&error)?,
-            },
+                RegistryResponse::Done(lasts)
+            }
+            RegistryRequest::Join(candidate) => {
+                self.admit(candidate).await.map(|()| RegistryResponse::Done(true))?
+            }
+            RegistryRequest::ChangeVoters(change) => {
+                *locked(&self.wanted) = Some(change);
+                RegistryResponse::Done(true)
+            }
             RegistryRequest::Append(_, request) => RegistryResponse::Appended(
                 raft.append_entries(request).await.map_err(|error| error.to_string())?,
             ),
@@ -176,6 +222,33 @@ impl Member {
         })
     }
 
+    /// None if this node may answer. For all but a write, a leader first confirms with a quorum that it leads.
+    async fn redirect(&self, ask: &RegistryRequest) -> Result<Option<RegistryResponse>, String> {
+        Ok(match ask {
+            _ if !ask.is_for_leader() => None,
+            _ if self.steps_down.load(Ordering::Relaxed) => Some(RegistryResponse::LedBy(None)),
+            _ if !self.votes() => Some(RegistryResponse::LedBy(self.url.known().leader.clone())),
+            RegistryRequest::Change(_) => None,
+            _ => match self.raft.ensure_linearizable().await {
+                Ok(committed) => {
+                    invariant!(self.store.applied().last >= committed, "a read sees {committed:?}");
+                    None
+                }
+                Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
+                    Some(RegistryResponse::LedBy(None))
+                }
+                Err(error) => Some(led_by(&error)?),
+            },
+        })
+    }
+
+    async fn facts(&self) -> Result<NodeFacts, String> {
+        let has_log = self.raft.is_initialized().await.map_err(|error| error.to_string())?;
+        let (voters, last_log, known) = (self.voters(), self.last_log(), self.url.known());
+        let has_begun = has_log || known.cluster_id.is_some() || !known.nodes.is_empty();
+        Ok(NodeFacts { id: self.id, has_begun, servers: self.url.servers.clone(), voters, last_log })
+    }
+
     /// Needs a timeout: a node that falls so far behind that it gets a snapshot never learns the outcome of
     /// its writes.
     async fn write(&self, change: Change) -> Result<RegistryResponse, String> {
@@ -186,14 +259,10 @@ impl Member {
         }
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The leases that have not been renewed in time.
     fn ended(&self) -> Vec<String> {
         let (leases, now) = (self.store.applied().state.leases.clone(), Instant::now());
-        let mut heard = self.heard();
+        let mut heard = locked(&self.heard);
         heard.retain(|lease, _| leases.contains_key(lease));
         let mut lasts = |lease: &String, seconds: u32| {
             // The previous leader may have renewed an unknown lease right up to when it fell silent.
@@ -226,8 +295,10 @@ impl Member {
     async fn end_leases(&self) {
         loop {
             tokio::time::sleep(LEASE_CHECK_EVERY).await;
-            if self.raft.metrics().borrow().current_leader != Some(self.id) {
-                self.heard().clear();
+            if self.raft.metrics().borrow().current_leader != Some(self.id)
+                || self.steps_down.load(Ordering::Relaxed)
+            {
+                locked(&self.heard).clear();
                 continue;
             }
             let ended = self.ended();
@@ -236,6 +307,15 @@ impl Member {
                 let _ = self.write(Change::End(lease)).await;
             }
         }
+    }
+}
+
+fn voters_of(members: &StoredMembership<Id, BasicNode>, leader: Option<Id>) -> Voters {
+    Voters {
+        index: members.log_id().map_or(0, |at| at.index),
+        sets: members.membership().get_joint_config().clone(),
+        addresses: members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
+        leader,
     }
 }
 
@@ -256,7 +336,12 @@ mod tests {
     async fn a_new_lease_does_not_count_as_one_of_an_earlier_leader() {
         let dir = tempfile::tempdir().expect("there is a temporary directory");
         let store = Store::open(&dir.path().join("registry")).expect("it is new");
-        let url = RegistryUrl { cluster: "shop".into(), servers: Vec::new(), config: Mutex::default() };
+        let url = RegistryUrl {
+            cluster: "shop".into(),
+            servers: Vec::new(),
+            config: Mutex::default(),
+            known: Mutex::default(),
+        };
         let member = Member::new(Arc::new(url), store).await.expect("it starts");
         let members = BTreeMap::from([(member.id, BasicNode::new("127.0.0.1:1"))]);
         member.raft.initialize(members).await.expect("it is new");

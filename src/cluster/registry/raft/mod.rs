@@ -1,29 +1,37 @@
-//! The registry that the nodes named in the cluster's URL keep themselves, replicated with Raft.
+//! The registry that the cluster's nodes keep themselves, replicated with Raft.
 //!
-//! Every request goes to the Raft leader. Any other member responds with the leader's address.
+//! Every request goes to the Raft leader. Any other node responds with the leader's address.
 
 mod bootstrap;
+mod changes;
+mod invitations;
 mod links;
 mod log_file;
 mod member;
+mod search;
 mod state;
 mod store;
 
 use super::content::{Content, Swap};
+use super::voters::{ChosenBy, VOTERS, VoterChange, Voters};
 use super::{Answer, Found, Registry, servers_and_name};
 use haypile_base::config::Config;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::util::locked;
+use haypile_io::peer::is_own_address;
 use links::Links;
 use member::Member;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, SnapshotMeta, Vote};
+use openraft::{BasicNode, LogId, SnapshotMeta, Vote};
+use search::Search;
 use serde::{Deserialize, Serialize};
 use state::{Change, State};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,11 +45,19 @@ const ANSWER_WAIT: Duration = Duration::from_secs(2);
 /// How long a request keeps looking for a leader. An election takes less.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
+/// How many nodes, chosen at random, are asked for the leader beside the voters and those of the URL.
+const OTHERS_ASKED_MAX: usize = 8;
+
+const UNEXPECTED: &str = "the registry answers something else";
+const ANOTHER_CLUSTER: &str = "it is in another cluster of this name";
 
 /// The argument of HAYPILE-REGISTRY.
 #[derive(Serialize, Deserialize)]
 struct Envelope {
     cluster: String,
+    /// None from a tool, a node that has not joined yet, or an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_id: Option<String>,
     ask: RegistryRequest,
 }
 
@@ -59,9 +75,20 @@ enum RegistryRequest {
     KeepAlive(String),
     /// A node asks to join the Raft group. Answered by `Done`.
     Join(Candidate),
+    /// Answered by `Done`, before the change begins.
+    ChangeVoters(VoterChange),
+    /// Answered by `Done`.
+    Invite(Invitation),
     Append(Id, AppendEntriesRequest<Types>),
     Vote(Id, VoteRequest<Id>),
     Install(Id, Vote<Id>, SnapshotMeta<Id, BasicNode>, State),
+}
+
+impl RegistryRequest {
+    fn is_for_leader(&self) -> bool {
+        use RegistryRequest::{Append, Install, Invite, Vote, Who};
+        !matches!(self, Who | Invite(_) | Append(..) | Vote(..) | Install(..))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,8 +107,22 @@ enum RegistryResponse {
 #[derive(Serialize, Deserialize)]
 struct NodeFacts {
     id: Id,
+    /// It has a part of the registry, or knows that there is one.
     has_begun: bool,
     servers: Vec<String>,
+    #[serde(default)]
+    voters: Option<Voters>,
+    /// None if its log is empty, and from an earlier version.
+    #[serde(default)]
+    last_log: Option<LogId<Id>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Invitation {
+    /// What the sender's URL names.
+    servers: Vec<String>,
+    /// The addresses of the cluster's nodes.
+    nodes: Vec<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -97,11 +138,37 @@ struct RegistryUrl {
     cluster: String,
     servers: Vec<String>,
     config: Mutex<Arc<Config>>,
+    known: Mutex<Known>,
+}
+
+/// What this process has learned beyond the URL.
+#[derive(Default)]
+struct Known {
+    cluster_id: Option<String>,
+    /// The addresses of all nodes, from the data directory or from an invitation.
+    nodes: Vec<String>,
+    /// A request has been made. By then a node has said what its data directory remembers.
+    is_in_use: bool,
+    /// The address of the leader at the last request, unless that was this node.
+    leader: Option<String>,
+    /// As of the last read.
+    voters: Option<Voters>,
+    chosen_by: Option<ChosenBy>,
+    /// The addresses of the URL at which another cluster of this name runs.
+    strangers: BTreeSet<String>,
 }
 
 impl RegistryUrl {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        locked(&self.known)
+    }
+
+    fn is_own(&self, server: &str) -> bool {
+        Peer::parse(server).is_some_and(|peer| is_own_address(&self.config(), &peer))
+    }
+
     fn config(&self) -> Arc<Config> {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.config).clone()
     }
 }
 
@@ -127,6 +194,8 @@ pub fn reaches_keys(request: &[u8], is_meant: impl Fn(&str) -> bool) -> bool {
         RegistryRequest::Change(Change::Swap(swap)) => swap.entries.iter().any(|(key, _)| is_meant(key)),
         RegistryRequest::Change(Change::Remove(key)) => is_meant(&key),
         RegistryRequest::Join(_)
+        | RegistryRequest::ChangeVoters(_)
+        | RegistryRequest::Invite(_)
         | RegistryRequest::Append(..)
         | RegistryRequest::Vote(..)
         | RegistryRequest::Install(..) => true,
@@ -138,8 +207,6 @@ pub struct RaftRegistry {
     links: Arc<Links>,
     /// None in a command-line tool.
     member: Option<Arc<Member>>,
-    /// The address of the leader at the last request.
-    leader: Mutex<Option<String>>,
 }
 
 impl RaftRegistry {
@@ -149,66 +216,70 @@ impl RaftRegistry {
         let (servers, cluster) = parts.ok_or_else(|| {
             format!("\"haypile://{address}\" is not of the form haypile://HOST:PORT,HOST:PORT/NAME")
         })?;
-        let url = Arc::new(RegistryUrl { cluster, servers, config: Mutex::new(config) });
+        let url =
+            Arc::new(RegistryUrl { cluster, servers, config: Mutex::new(config), known: Mutex::default() });
         let member = data_dir.map(|dir| Member::start(url.clone(), &dir.join(FILE))).transpose()?;
-        Ok(RaftRegistry { links: Links::new(url.clone()), url, member, leader: Mutex::default() })
+        Ok(RaftRegistry { links: Links::new(url.clone()), url, member })
     }
 
-    fn leader(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
+    fn voters(&self) -> Option<Voters> {
+        self.member.as_ref().map_or_else(|| self.url.known().voters.clone(), |member| member.voters())
     }
 
     /// Sends a request to the leader. As with etcd, a change whose response was lost is sent again, and may
     /// then conflict with its own first attempt.
     async fn ask(&self, ask: RegistryRequest) -> io::Result<RegistryResponse> {
+        self.url.known().is_in_use = true;
         let until = Instant::now() + LEADER_WAIT;
+        if let Ok(response) = self.ask_leader(&ask).await {
+            return Ok(response);
+        }
         loop {
-            match self.ask_once(&ask).await {
+            self.find_leader(until.max(Instant::now() + ANSWER_WAIT)).await?;
+            match self.ask_leader(&ask).await {
                 Err(_) if Instant::now() < until => sleep(LEADER_PAUSE).await,
                 response => return response,
             }
         }
     }
 
-    async fn ask_once(&self, ask: &RegistryRequest) -> io::Result<RegistryResponse> {
-        let mut servers = VecDeque::from(self.url.servers.clone());
-        servers.extend(self.member.iter().flat_map(|member| member.others()));
-        if let Some(leader) = self.leader().take() {
-            servers.push_front(leader);
-        }
-        let (mut asked, mut failed) = (Vec::new(), Vec::new());
-        if let Some(member) = &self.member {
-            match timeout(ANSWER_WAIT, member.respond(ask.clone())).await {
-                Ok(Ok(RegistryResponse::LedBy(leader))) => {
-                    leader.into_iter().for_each(|leader| servers.push_front(leader))
-                }
-                Ok(Ok(response)) => return Ok(response),
-                // The other members may still have a majority.
-                Ok(Err(why)) => failed.push(why),
-                Err(_) => failed.push("this node's part of the registry does not answer".to_owned()),
+    /// Asks the node that is believed to lead, and forgets it if that fails.
+    async fn ask_leader(&self, ask: &RegistryRequest) -> io::Result<RegistryResponse> {
+        let leader = self.url.known().leader.clone();
+        let response = match (&leader, &self.member) {
+            (_, Some(member)) if member.leads() => {
+                self.url.known().leader = None;
+                let response = timeout(ANSWER_WAIT, member.respond(ask.clone())).await;
+                let silent = |_| Err("this node's part of the registry does not answer".to_owned());
+                response.unwrap_or_else(silent).map_err(io::Error::other)
             }
-        }
-        while let Some(server) = servers.pop_front() {
-            if asked.contains(&server) {
-                continue;
-            }
-            match self.links.ask_soon(&server, ask.clone()).await {
-                Ok(RegistryResponse::LedBy(leader)) => {
-                    leader.into_iter().for_each(|leader| servers.push_front(leader))
-                }
-                Ok(response) => {
-                    *self.leader() = Some(server);
-                    return Ok(response);
-                }
-                Err(why) => failed.push(why.to_string()),
-            }
-            asked.push(server);
-        }
-        let why = match failed.is_empty() {
-            true => "the nodes that keep the registry have no leader yet".to_owned(),
-            false => format!("no leader of the registry answers: {}", failed.join("; ")),
+            (Some(leader), _) => self.links.ask_soon(leader, ask.clone()).await,
+            (None, _) => Ok(RegistryResponse::LedBy(None)),
         };
-        Err(io::Error::other(why))
+        let error = match response {
+            Ok(RegistryResponse::LedBy(_)) => io::Error::other("the registry has just lost its leader"),
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        self.url.known().leader.take_if(|known| Some(&*known) == leader.as_ref());
+        Err(error)
+    }
+
+    async fn find_leader(&self, until: Instant) -> io::Result<()> {
+        let mut servers = self.url.known().nodes.clone();
+        fastrand::shuffle(&mut servers);
+        servers.truncate(OTHERS_ASKED_MAX);
+        servers.extend_from_slice(&self.url.servers);
+        let leads = || self.member.as_ref().is_some_and(|member| member.leads());
+        let mut search = Search::new(self.links.clone(), servers, self.voters());
+        match search.run(until, leads).await {
+            None if !leads() => {
+                let own = self.member.as_ref().map(|member| (member.id, member.last_log()));
+                return Err(io::Error::other(search.failure(own)));
+            }
+            leader => self.url.known().leader = leader,
+        }
+        Ok(())
     }
 
     async fn change(&self, change: Change) -> io::Result<bool> {
@@ -219,7 +290,7 @@ impl RaftRegistry {
 fn done(response: RegistryResponse) -> io::Result<bool> {
     match response {
         RegistryResponse::Done(done) => Ok(done),
-        _ => Err(io::Error::other("the registry answers something else")),
+        _ => Err(io::Error::other(UNEXPECTED)),
     }
 }
 
@@ -230,10 +301,13 @@ impl Registry for RaftRegistry {
 
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
         Box::pin(async {
-            match self.ask(RegistryRequest::Read).await? {
-                RegistryResponse::Entries(content) => Ok(content.found()),
-                _ => Err(io::Error::other("the registry answers something else")),
-            }
+            let RegistryResponse::Entries(content) = self.ask(RegistryRequest::Read).await? else {
+                return Err(io::Error::other(UNEXPECTED));
+            };
+            let found = content.found();
+            let voters = found.get(VOTERS).map(|there| serde_json::from_slice(&there.value)).transpose()?;
+            self.url.known().voters = voters;
+            Ok(found)
         })
     }
 
@@ -248,7 +322,7 @@ impl Registry for RaftRegistry {
             };
             match response? {
                 RegistryResponse::Entries(content) => Ok(content.only(keys).found()),
-                _ => Err(io::Error::other("the registry answers something else")),
+                _ => Err(io::Error::other(UNEXPECTED)),
             }
         })
     }
@@ -281,21 +355,50 @@ impl Registry for RaftRegistry {
     fn answer(&self, request: Vec<u8>) -> Answer<'_, String> {
         Box::pin(async move {
             let member = self.member.as_ref().ok_or_else(|| io::Error::other("this is no node"))?;
-            let Envelope { cluster, ask } = serde_json::from_slice(&request)?;
+            let Envelope { cluster, cluster_id, ask } = serde_json::from_slice(&request)?;
             if cluster != self.url.cluster {
                 let own = &self.url.cluster;
                 return Err(io::Error::other(format!("this node is in the cluster {own}, not {cluster}")));
             }
-            Ok(serde_json::to_string(&member.respond(ask).await.map_err(io::Error::other)?)?)
+            let own_id = self.url.known().cluster_id.clone();
+            let response = match (cluster_id, own_id) {
+                (Some(id), Some(own)) if id != own => return Err(io::Error::other(ANOTHER_CLUSTER)),
+                // This may be a second registry, which has only just formed.
+                (Some(_), None) if ask.is_for_leader() => RegistryResponse::LedBy(None),
+                _ => member.respond(ask).await.map_err(io::Error::other)?,
+            };
+            Ok(serde_json::to_string(&response)?)
         })
     }
 
     fn configure(&self, config: &Arc<Config>) {
-        *self.url.config.lock().unwrap_or_else(PoisonError::into_inner) = config.clone();
+        *locked(&self.url.config) = config.clone();
     }
 
     fn nodes(&self) -> Vec<String> {
-        self.url.servers.clone()
+        self.voters()
+            .map_or_else(|| self.url.servers.clone(), |voters| voters.addresses.into_values().collect())
+    }
+
+    fn raft_id(&self) -> Option<u64> {
+        self.member.as_ref().map(|member| member.id)
+    }
+
+    fn remember(&self, cluster_id: &str, nodes: Vec<String>) {
+        let mut known = self.url.known();
+        known.cluster_id = Some(cluster_id.to_owned());
+        // A node that has just joined still needs those of its invitation.
+        if !nodes.is_empty() {
+            known.nodes = nodes;
+        }
+    }
+
+    fn set_chosen_by(&self, chosen_by: ChosenBy) {
+        self.url.known().chosen_by = Some(chosen_by);
+    }
+
+    fn change_voters(&self, change: VoterChange) -> Answer<'_, ()> {
+        Box::pin(async { done(self.ask(RegistryRequest::ChangeVoters(change)).await?).map(drop) })
     }
 
     fn troubles(&self) -> Vec<String> {

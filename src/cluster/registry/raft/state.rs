@@ -2,9 +2,14 @@
 
 use super::{Id, Types};
 use crate::registry::content::{Content, Swap};
+use haypile_base::knobs;
+use haypile_base::{agreed, invariant};
 use openraft::{BasicNode, EntryPayload, LogId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The stress test compares the members' states once in so many entries. The revisions show any difference in between.
+const COMPARE_EVERY: u64 = 16;
 
 /// A command in the Raft log. Its result says whether anything has changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,14 +67,32 @@ impl Applied {
     }
 
     pub fn apply(&mut self, entry: openraft::Entry<Types>) -> bool {
-        self.last = Some(entry.log_id);
-        match entry.payload {
+        let (last, id) = (self.last.replace(entry.log_id), entry.log_id);
+        invariant!(id.index == last.map_or(0, |last| last.index + 1), "{id} is applied right after {last:?}");
+        let has_changed = match entry.payload {
             EntryPayload::Blank => false,
             EntryPayload::Normal(change) => self.state.change(change),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(self.last, membership);
                 true
             }
+        };
+        if knobs::are_on() {
+            self.check(id.index);
+        }
+        has_changed
+    }
+
+    fn check(&self, index: u64) {
+        let State { content, leases } = &self.state;
+        content.check(|lease| leases.contains_key(lease));
+        // Only `rescue-registry` may give an index to a second entry.
+        if let Some(registry) = content.identity().filter(|_| index.is_multiple_of(COMPARE_EVERY)) {
+            let text = serde_json::to_vec(&(self.last, &self.membership, &self.state));
+            agreed!(
+                crc32fast::hash(&text.expect("plain fields are always JSON")),
+                "the state of registry {registry:08x} at index {index}"
+            );
         }
     }
 }

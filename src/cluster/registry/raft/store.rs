@@ -6,7 +6,10 @@
 use super::log_file::{LogFile, capacity};
 use super::state::{Applied, State};
 use super::{Id, Types};
+use haypile_base::knobs;
 use haypile_base::util::atomic_file;
+use haypile_base::util::locked;
+use haypile_base::{agreed, invariant};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
 use openraft::{
     BasicNode, LogId, Membership, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -20,7 +23,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -63,6 +66,52 @@ struct LogContent {
 }
 
 impl LogContent {
+    fn last(&self) -> Option<LogId<Id>> {
+        self.log.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
+    }
+
+    /// The rules of Raft for the next record. `applied` is the last entry that the state has.
+    fn check_next(&self, record: &Record, applied: Option<LogId<Id>>) {
+        let (voted, index) = (self.vote.unwrap_or_default(), |id: Option<LogId<Id>>| id.map(|id| id.index));
+        match record {
+            Record::Begin { .. } => {}
+            Record::Vote(vote) => {
+                invariant!(vote.leader_id >= voted.leader_id, "votes only rise: {voted} to {vote}");
+            }
+            Record::Entries(entries) => {
+                let mut last = self.last();
+                for id in entries.iter().map(|entry| entry.log_id) {
+                    invariant!(id.index.checked_sub(1) == index(last), "{id} is logged right after {last:?}");
+                    invariant!(id.leader_id.term <= voted.leader_id.term, "{id} is not newer than {voted}");
+                    last = Some(id);
+                }
+            }
+            Record::Cut(from) => {
+                invariant!(Some(*from) > index(applied), "a cut at {from} spares {applied:?}");
+            }
+            Record::Purged(upto) => {
+                invariant!(Some(upto.index) >= index(self.purged), "a purge to {upto} goes forward");
+            }
+            Record::Snapshot(meta, _) => {
+                let before = self.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+                invariant!(index(meta.last_log_id) >= index(before), "{meta:?} is not older than {before:?}");
+            }
+        }
+    }
+
+    /// A start from the compacted `text` must find everything that this member has acknowledged.
+    fn check_compacted(&self, text: &[u8]) {
+        let (found, _) = read(text).expect("a compacted log can be read");
+        let end = |of: &LogContent| of.last().map_or(0, |last| last.index + 1);
+        let covered = found.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+        invariant!((found.id, found.vote) == (self.id, self.vote), "compaction keeps the id and the vote");
+        invariant!(end(&found) >= end(self), "compaction keeps {:?}: {:?}", self.last(), found.last());
+        invariant!(
+            found.log.keys().copied().eq(covered.map_or(0, |last| last.index + 1)..end(&found)),
+            "the compacted log has all entries after its snapshot at {covered:?}"
+        );
+    }
+
     fn take(&mut self, record: Record) {
         match record {
             Record::Begin { id, .. } => self.id = id,
@@ -158,7 +207,7 @@ struct Job {
 
 /// Runs the jobs in order. `busy_since` is set to the time at which the current write began.
 fn write_all(mut file: LogFile, jobs: &Receiver<Job>, busy_since: &Mutex<Option<Instant>>) {
-    let note = |since| *busy_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    let note = |since| *locked(busy_since) = since;
     for Job { bytes, replaces, done } in jobs {
         note(Some(Instant::now()));
         let mut has_failed = false;
@@ -215,12 +264,12 @@ impl Store {
     /// This node's id in the Raft group. A node that has lost the file gets a new id, because it has
     /// forgotten its vote.
     pub fn id(&self) -> Id {
-        self.content().id
+        locked(&self.content).id
     }
 
     /// Whether the disk is so slow that new requests should be refused.
     pub fn lags(&self) -> bool {
-        let since = *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *locked(&self.busy_since);
         since.is_some_and(|since| since.elapsed() > WRITE_MAX)
     }
 
@@ -232,29 +281,35 @@ impl Store {
             }
             _ => 0,
         };
-        self.content().log.values().map(size).sum()
+        locked(&self.content).log.values().map(size).sum()
     }
 
     pub fn applied(&self) -> MutexGuard<'_, Applied> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.applied)
     }
 
-    fn content(&self) -> MutexGuard<'_, LogContent> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn last_log(&self) -> Option<LogId<Id>> {
+        locked(&self.content).last()
     }
 
     fn put_then(&self, record: Record, done: impl FnOnce() + Send + 'static) {
-        let mut content = self.content();
+        let mut content = locked(&self.content);
         let (is_purge, is_snapshot) =
             (matches!(record, Record::Purged(_)), matches!(record, Record::Snapshot(..)));
         let line = if is_purge { Vec::new() } else { line(&record) };
-        content.take(record);
         let applied = self.applied();
+        if knobs::are_on() {
+            content.check_next(&record, applied.last);
+        }
+        content.take(record);
         // Raft may purge entries before the snapshot that covers them is installed here. The file keeps them
         // until it is.
         let replaces =
             (is_purge || is_snapshot || line.len() > content.free_bytes) && applied.last >= content.purged;
         let bytes = if replaces { content.compacted(&applied) } else { line };
+        if knobs::are_on() && replaces {
+            content.check_compacted(&bytes);
+        }
         content.free_bytes =
             if replaces { capacity(bytes.len()) } else { content.free_bytes }.saturating_sub(bytes.len());
         // Send under the lock, so that the file has the same order as memory. The writer thread lives as long
@@ -277,7 +332,7 @@ impl RaftLogReader<Types> for Store {
         &mut self,
         range: R,
     ) -> Result<Vec<openraft::Entry<Types>>, Failure> {
-        Ok(self.content().log.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(locked(&self.content).log.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
@@ -285,9 +340,8 @@ impl RaftLogStorage<Types> for Store {
     type LogReader = Store;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, Failure> {
-        let content = self.content();
-        let last = content.log.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id: content.purged, last_log_id: last.or(content.purged) })
+        let content = locked(&self.content);
+        Ok(LogState { last_purged_log_id: content.purged, last_log_id: content.last() })
     }
 
     async fn get_log_reader(&mut self) -> Store {
@@ -295,12 +349,18 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote<Id>) -> Result<(), Failure> {
+        let before = locked(&self.content).vote.unwrap_or_default().leader_id;
         self.put(Record::Vote(*vote)).await;
+        // `openraft` lets a member vote again in a term, for a higher id. But no crash may take a vote back, so each has
+        // one successor.
+        if vote.leader_id != before {
+            agreed!(vote.leader_id, "the vote of registry member {} after {before}", self.id());
+        }
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<Id>>, Failure> {
-        Ok(self.content().vote)
+        Ok(locked(&self.content).vote)
     }
 
     async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), Failure>
@@ -358,7 +418,7 @@ impl RaftStateMachine<Types> for Store {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, Failure> {
-        let there = self.content().snapshot.clone();
+        let there = locked(&self.content).snapshot.clone();
         Ok(there.map(|(meta, state)| Snapshot { meta, snapshot: Box::new(state) }))
     }
 }

@@ -50,7 +50,7 @@ const UNBALANCED_GROUP: ClientError = ClientError::fixed(
 );
 
 /// The options of XREAD and XREADGROUP, and the position of the streams.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions<'a> {
     /// Time to wait if there are no entries, milliseconds, and its place among the arguments; 0 means forever, `None` not
     /// at all.
@@ -70,15 +70,7 @@ pub struct ReadOptions<'a> {
 impl<'a> ReadOptions<'a> {
     pub fn parse(args: &Args<'a>) -> Result<ReadOptions<'a>, ClientError> {
         let grouped = args.is(0, "xreadgroup");
-        let mut options = ReadOptions {
-            block: None,
-            count: None,
-            group: None,
-            no_ack: false,
-            claim: None,
-            first: 0,
-            streams: 0,
-        };
+        let mut options = ReadOptions::default();
         let mut at = 1;
         while at < args.len() && options.first == 0 {
             let left = args.len() - 1 - at;

@@ -13,6 +13,7 @@ use haypile_commands::change::Parameters;
 use haypile_commands::program::registry;
 use haypile_commands::script::Script;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_frontend::admin::config::take_cluster_parameters;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use std::sync::Arc;
 pub fn recall_shared_state(config: &mut Config, data_dir: &Path) -> Result<(), String> {
     let state = file::read(data_dir)?.state;
     install_scripts(&state, &Head::default())?;
+    take_cluster_parameters(config, &state.head.parameters);
     if let Some(text) = state.users()? {
         warn_of_own_users(&text)?;
         users::install(&text)?;
@@ -66,7 +68,11 @@ fn install_scripts(state: &State, in_force: &Head) -> Result<(), String> {
 
 /// Does what CONFIG SET does on a stand-alone node.
 pub async fn set_parameters(cluster: &Cluster, parameters: Parameters) -> Result<(), ClientError> {
-    for response in cluster.cores.ask_cores(CoreRequest::SetParameters(parameters)).await {
+    configure(cluster, CoreRequest::SetParameters(parameters)).await
+}
+
+async fn configure(cluster: &Cluster, change: CoreRequest) -> Result<(), ClientError> {
+    for response in cluster.cores.ask_cores(change).await {
         if let CoreResponse::Replication(Reply::Error(error)) = response {
             return Err(error);
         }
@@ -114,6 +120,7 @@ pub async fn end_merge(cluster: &Cluster, round: u64) -> Result<(), String> {
 pub async fn enforce(cluster: &Cluster) -> Enforced {
     let shared = &cluster.shared;
     let (state, before) = (shared.state(), shared.in_force.borrow().clone());
+    invariant!(shared.applying.try_lock().is_err(), "one shared state is put in force at a time");
     invariant!(state.head.version >= before.version, "no older shared state replaces the one in force");
     let mut now = state.head.clone();
     let scripts = install_scripts(&state, &before).inspect_err(|_| now.scripts = before.scripts);
@@ -126,6 +133,8 @@ pub async fn enforce(cluster: &Cluster) -> Enforced {
         None => Ok(()),
     };
     let notify = notify.inspect_err(|_| now.notify.clone_from(&before.notify));
+    let parameters = enforce_parameters(cluster, &now, &before).await;
+    let parameters = parameters.inspect_err(|_| now.parameters.clone_from(&before.parameters));
     // The state is stored before its functions are. Otherwise a start after a crash in between would take these
     // for the node's own, and bring back those that the cluster has deleted since.
     let stored = store(cluster, state.clone()).await;
@@ -136,7 +145,7 @@ pub async fn enforce(cluster: &Cluster) -> Enforced {
         functions = blocking(install).await.inspect_err(|_| now.round = 0);
     }
     shared.in_force.replace(now);
-    Enforced { functions, others: scripts.and(users).and(notify) }
+    Enforced { functions, others: scripts.and(users).and(notify).and(parameters) }
 }
 
 /// A failure must not keep clients from loading scripts on a full disk. A later poll tries again.
@@ -150,6 +159,14 @@ async fn store(cluster: &Cluster, state: Arc<State>) -> Result<(), String> {
     let written = blocking(move || file::write(&dir, id, &state, merged, libraries::digest())).await;
     shared.is_stored.set(written.is_ok());
     written.inspect_err(|why| tracing::debug!(why, "the shared state is in force, and not stored"))
+}
+
+async fn enforce_parameters(cluster: &Cluster, now: &Head, before: &Head) -> Result<(), String> {
+    if now.parameters == before.parameters {
+        return Ok(());
+    }
+    let taken = configure(cluster, CoreRequest::TakeParameters(now.parameters.clone())).await;
+    taken.map_err(|ClientError(why)| why.into_owned())
 }
 
 async fn enforce_users(cluster: &Cluster, state: &State, before: &Head) -> Result<(), String> {

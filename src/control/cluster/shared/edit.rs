@@ -1,12 +1,16 @@
 //! Makes a client's change to the shared state.
 
-use super::{SharedState, apply, blocking, libraries, peers, sync, users};
+use super::{SharedState, apply, blocking, libraries, parameters, peers, sync, users};
 use crate::cluster::Cluster;
+use haypile_base::audit::Author;
+use haypile_base::config::shared::Values;
 use haypile_base::config::{self, Config};
 use haypile_base::error::ClientError;
 use haypile_base::limits::SHARED_CHANGE_WAIT;
 use haypile_base::resp::reply::Reply;
-use haypile_cluster::shared::state::{Head, State};
+use haypile_cluster::entries::all_take_settings;
+use haypile_cluster::shared::messages::Request;
+use haypile_cluster::shared::state::{Head, State, encode};
 use haypile_commands::acl::{self, Users};
 use haypile_commands::change::{Change, LibraryChange, Parameters};
 use haypile_commands::program::registry;
@@ -15,6 +19,8 @@ use haypile_engine::scheduler::messages::CoreRequest;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
+
+const UNCONFIRMED: &str = "the registry has not confirmed the change";
 
 pub fn error(why: impl AsRef<str>) -> ClientError {
     ClientError::new(format!("ERR {}", why.as_ref().replace(['\r', '\n'], " ")))
@@ -34,12 +40,29 @@ struct Plan {
 }
 
 /// Returns the reply when the change is in force on all running nodes.
-pub async fn run(cluster: &Rc<Cluster>, change: Change, by: u64) -> Result<Reply, ClientError> {
+pub async fn run(
+    cluster: &Rc<Cluster>,
+    change: Change,
+    by: u64,
+    author: Author,
+) -> Result<Reply, ClientError> {
     cluster.shared.await_first_poll().await;
+    let record = |doubt: &str| {
+        if let Some((subject, what)) = change.audited() {
+            author.record(subject, &(what + doubt));
+        }
+    };
     if let Some(reply) = change_own(cluster, &change, by).await? {
+        record("");
         return Ok(reply);
     }
-    let reply = match change_shared(cluster, &change, by).await {
+    let changed = change_shared(cluster, &change, by).await;
+    match &changed {
+        Ok(_) => record(""),
+        Err(ClientError(why)) if why.contains(UNCONFIRMED) => record(", perhaps without effect"),
+        Err(_) => {}
+    }
+    let reply = match changed {
         Ok(reply) => finish(cluster, &change).await.map(|()| reply),
         failed => failed,
     };
@@ -65,7 +88,7 @@ fn is_own(shared: &SharedState, head: &Head, change: &Change) -> bool {
         Change::Libraries(_) => is_mixed || shared.must_merge(head) && shared.has_too_many_functions.get(),
         Change::Users(_) => head.version > 0 && !head.shares_users,
         // `plan` picks the shared ones, and `finish` sets all.
-        Change::Parameters(_) => false,
+        Change::Parameters(_) | Change::ClusterParameters(_) => false,
     }
 }
 
@@ -89,9 +112,7 @@ async fn change_own(cluster: &Cluster, change: &Change, by: u64) -> Result<Optio
             cluster.cores.ask_cores(CoreRequest::TakeUsers { by }).await;
             reply
         }
-        Change::Parameters(parameters) => {
-            apply::set_parameters(cluster, parameters).await.map(|()| Reply::Ok)?
-        }
+        Change::Parameters(_) | Change::ClusterParameters(_) => return Ok(None),
     }))
 }
 
@@ -101,7 +122,9 @@ fn is_repeated_at_start(change: &Change) -> bool {
     match change {
         Change::LoadScript(_) | Change::Libraries(LibraryChange::Load { .. }) => true,
         Change::Parameters(all) => all.iter().all(|(name, _)| !name.eq_ignore_ascii_case(b"requirepass")),
-        Change::FlushScripts | Change::Libraries(_) | Change::Users(_) => false,
+        Change::FlushScripts | Change::Libraries(_) | Change::Users(_) | Change::ClusterParameters(_) => {
+            false
+        }
     }
 }
 
@@ -122,8 +145,14 @@ async fn change_shared(cluster: &Rc<Cluster>, change: &Change, by: u64) -> Resul
     }
     write(cluster, by, async |state: Arc<State>| match change_own(cluster, change, by).await? {
         Some(reply) => Ok(Plan { next: None, reply, config: cluster.cores.config() }),
-        None if matches!(change, Change::Parameters(_) | Change::Users(_)) || state.head.round != 0 => {
-            plan_on(state).await
+        None if matches!(change, Change::Parameters(_) | Change::ClusterParameters(_) | Change::Users(_))
+            || state.head.round != 0 =>
+        {
+            let plan = plan_on(state.clone()).await?;
+            check_parameters(cluster, &state, change)
+                .await
+                .map_err(|why| error(format!("nothing was changed: {why}")))?;
+            Ok(plan)
         }
         None => Err(error("nothing was changed, because the cluster's nodes are changing. Try again")),
     })
@@ -151,11 +180,8 @@ async fn write(
         shared.by.set(by);
         let written = sync::write(cluster, &newest, next).await;
         shared.by.set(0);
-        let unknown = |why| {
-            error(format!(
-                "the registry has not confirmed the change, which takes effect on all nodes or on none: {why}"
-            ))
-        };
+        let unknown =
+            |why| error(format!("{UNCONFIRMED}, which takes effect on all nodes or on none: {why}"));
         if written.map_err(unknown)? {
             return Ok(reply);
         }
@@ -169,7 +195,21 @@ async fn check_logins(cluster: &Rc<Cluster>, next: &State, config: Arc<Config>) 
     let Some(text) = next.users().map_err(here)?.filter(|_| !peers::is_alone(cluster)) else { return Ok(()) };
     let own = text.clone();
     blocking(move || users::check_login(&own, &config)).await.map_err(here)?;
-    peers::check_logins(cluster, &text).await
+    peers::check(cluster, Request::MayLogIn(encode(&text))).await
+}
+
+/// Checks that every running node would take the cluster's parameters after a change.
+async fn check_parameters(cluster: &Rc<Cluster>, state: &State, change: &Change) -> Result<(), String> {
+    let Change::ClusterParameters(changes) = change else { return Ok(()) };
+    let new: Values = changes.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
+    let unset: Vec<String> = changes.keys().filter(|key| !new.contains_key(*key)).cloned().collect();
+    parameters::check(cluster, state, &new, &unset).map_err(|why| format!("{}: {why}", cluster.address()))?;
+    if new.is_empty() {
+        return peers::check_unset(cluster, unset).await;
+    }
+    let found = cluster.registry.read().await.map_err(|error| error.to_string())?;
+    all_take_settings(&found, "the cluster's parameters")?;
+    peers::check(cluster, Request::MayConfigure(new)).await
 }
 
 /// Does the part of a shared change that concerns only this node.
@@ -215,6 +255,10 @@ fn plan(state: &State, change: &Change, config: Arc<Config>) -> Result<Plan, Cli
         }
         Change::Users(change) => plan_users(state, &mut next, false, |users| change.apply(users))?,
         Change::Parameters(parameters) => return plan_parameters(state, parameters, &config),
+        Change::ClusterParameters(changes) => {
+            next = parameters::changed(state, changes).map_err(error)?;
+            Reply::Ok
+        }
     };
     Ok(Plan { next, reply, config })
 }
@@ -271,4 +315,16 @@ pub async fn share_users(cluster: &Rc<Cluster>, with_password: bool) -> Result<b
     let reply = write(cluster, 0, plan_on).await?;
     spread(cluster, false).await?;
     Ok(matches!(reply, Reply::Int(1)))
+}
+
+/// Replaces the cluster's users by those of a backup.
+pub async fn restore_users(cluster: &Rc<Cluster>, text: &[u8]) -> Result<(), ClientError> {
+    users::of(text).map_err(error)?;
+    let plan_on = async |state: Arc<State>| {
+        let mut next = state.next();
+        next.set_users(text).map_err(error)?;
+        Ok(Plan { next: Some(next), reply: Reply::Ok, config: cluster.cores.config() })
+    };
+    write(cluster, 0, plan_on).await?;
+    spread(cluster, false).await
 }

@@ -3,12 +3,13 @@
 
 use crate::cluster::state_file;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::shared::state::State;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
 const NAME: &str = "shared.json";
 const FORMAT: u32 = 1;
@@ -35,11 +36,8 @@ pub struct Stored {
 pub fn read(data_dir: &Path) -> Result<Stored, String> {
     let file = data_dir.join(NAME);
     let name = file.display().to_string();
-    let content: Content = match fs::read(&file) {
-        Ok(text) => from_json(&name, &text)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Stored::default()),
-        Err(error) => return Err(format!("{name}: {error}")),
-    };
+    let Some(text) = if_there(fs::read(&file)).map_err(at_path(&file))? else { return Ok(Stored::default()) };
+    let content: Content = from_json(&name, &text)?;
     if content.format != FORMAT {
         return Err(format!("{name} has format {}; this program knows {FORMAT}", content.format));
     }

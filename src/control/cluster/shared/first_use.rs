@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The longest pause before another attempt. Its length is random, so that no node always loses.
 const PAUSE_MAX_MS: u64 = 50;
+/// An attempt that is cut off sooner says nothing about the registry, so the reason of the one before it stands.
+const ATTEMPT_MIN: Duration = Duration::from_secs(3);
 
 /// A node writes one map at a time, with all tables that its cores wait for. Otherwise applications that start
 /// together would keep each other from changing the map.
@@ -63,7 +65,9 @@ async fn await_table(cluster: &Cluster, table: TableId) -> Result<(), NotAdded> 
     while let Ok(_adding) = timeout_at(until, cluster.shared.new_tables.adding.lock()).await
         && Instant::now() < until
     {
+        let is_late = Instant::now() + ATTEMPT_MIN > until;
         match attempt(cluster, table, until).await {
+            Err(NotAdded::NotNow(_)) if is_late && Instant::now() >= until => {}
             Err(NotAdded::NotNow(new)) => why = new,
             done => return done,
         }

@@ -1,10 +1,11 @@
-//! The state that all nodes of a cluster share: functions, scripts, users and `notify-keyspace-events`.
+//! The state that all nodes of a cluster share: functions, scripts, users and parameters.
 //! `haypile_cluster::shared` has its form in the registry.
 //!
 //! 1. A core passes a client's change to this thread. `edit.rs` applies it to a copy of the state. If a load
 //!    changes nothing, the registry is not needed.
 //! 2. Otherwise `sync.rs` reads the newest state, and `edit.rs` applies the change to that and writes the result
-//!    by compare-and-swap. Before users change, every running node confirms that it could still log in.
+//!    by compare-and-swap. Before users change, every running node confirms that it could still log in, and
+//!    before parameters do, that it would take them.
 //! 3. `apply.rs` puts the new state in force here, and stores it for the next start (`file.rs`).
 //! 4. `peers.rs` sends it to the other nodes. The client is answered when all running nodes have it in force.
 //! 5. A node that has missed a change sees the new head at its next poll of the registry (`follow.rs`).
@@ -21,8 +22,10 @@ mod file;
 mod first_use;
 mod follow;
 mod libraries;
+mod parameters;
 mod peers;
 mod requests;
+mod saved;
 mod sync;
 mod users;
 
@@ -39,7 +42,9 @@ use tokio::time::timeout;
 
 pub use apply::recall_shared_state;
 pub use follow::follow;
+pub use parameters::refused_parameters;
 pub use requests::answer;
+pub use saved::saved_settings;
 
 pub struct SharedState {
     /// The newest state that this node knows.
@@ -107,6 +112,10 @@ impl SharedState {
             has_polled: watch::channel(false).0,
             trouble: RefCell::default(),
         })
+    }
+
+    pub fn version(&self) -> u64 {
+        self.state.borrow().head.version
     }
 
     fn state(&self) -> Arc<State> {

@@ -7,7 +7,7 @@ use haypile_base::limits::{SHARED_NODE_WAIT, SHARED_SILENT_NODE_WAIT};
 use haypile_base::slot::assignment::Peer;
 use haypile_cluster::entries::from_json;
 use haypile_cluster::shared::messages::{Request, Response};
-use haypile_cluster::shared::state::{State, Values, decode, encode};
+use haypile_cluster::shared::state::{State, Values, decode};
 use haypile_commands::program::registry;
 use haypile_commands::script::Sha;
 use std::collections::BTreeMap;
@@ -47,7 +47,10 @@ impl Other {
             loop {
                 let said = self.exchange(&request.words()).await;
                 // A node that runs but takes no connection could be locked out unasked.
-                if said.is_some() || !matches!(request, Request::MayLogIn(_)) || !self.is_heard() {
+                if said.is_some()
+                    || !matches!(request, Request::MayLogIn(_) | Request::MayConfigure(_))
+                    || !self.is_heard()
+                {
                     break said;
                 }
                 sleep(CONNECT_AGAIN).await;
@@ -135,12 +138,27 @@ pub async fn spread(cluster: &Rc<Cluster>) -> Result<(), String> {
     sent
 }
 
-/// Checks that all other running nodes could log in with these users.
-pub async fn check_logins(cluster: &Rc<Cluster>, text: &[u8]) -> Result<(), String> {
-    let request = Rc::new(Request::MayLogIn(encode(text)));
+/// Checks that all other running nodes agree to `MayLogIn` or `MayConfigure`.
+pub async fn check(cluster: &Rc<Cluster>, request: Request) -> Result<(), String> {
+    let request = Rc::new(request);
     let check = |other: Other| {
         let request = request.clone();
         async move { other.ask(&request).await.map(drop) }
+    };
+    with_all(cluster, check).await
+}
+
+/// Fails only if a node names a conflict. One that cannot answer may have an earlier version, or be out of reach because
+/// of these very parameters.
+pub async fn check_unset(cluster: &Rc<Cluster>, keys: Vec<String>) -> Result<(), String> {
+    let check = |other: Other| {
+        let request = Request::MayUnset(keys.clone());
+        async move {
+            match other.ask(&request).await {
+                Ok(Some(Response::Conflict(why))) => Err(why),
+                _ => Ok(()),
+            }
+        }
     };
     with_all(cluster, check).await
 }

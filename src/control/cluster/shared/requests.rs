@@ -1,7 +1,7 @@
 //! Answers the requests about the shared state: those of this node's cores, of other nodes, and of tools.
 
 use super::edit::{self, error};
-use super::{apply, blocking, first_use, peers, sync, users};
+use super::{apply, blocking, first_use, parameters, peers, sync, users};
 use crate::cluster::Cluster;
 use haypile_base::error::ClientError;
 use haypile_base::limits::{SHARED_NODE_WAIT, SHARED_SCRIPTS_MAX_BYTES};
@@ -22,7 +22,7 @@ const ONLY_NODES: ClientError =
 
 pub async fn answer(cluster: &Rc<Cluster>, request: SharedRequest) -> Reply {
     let reply = match request {
-        SharedRequest::Change { by, change } => edit::run(cluster, change, by).await,
+        SharedRequest::Change { by, author, change } => edit::run(cluster, change, by, *author).await,
         SharedRequest::FindScripts(hashes) => {
             cluster.shared.await_first_poll().await;
             peers::find_scripts(cluster, hashes).await;
@@ -55,10 +55,18 @@ async fn answer_node(cluster: &Rc<Cluster>, request: &[u8]) -> Result<Response, 
             blocking(move || users::check_login(&decode(&text)?, &config)).await.map_err(error)?;
             Response::Done
         }
+        Request::MayConfigure(new) => parameters::check(cluster, &cluster.shared.state(), &new, &[])
+            .map(|()| Response::Done)
+            .map_err(error)?,
+        Request::MayUnset(keys) => parameters::check(cluster, &cluster.shared.state(), &[].into(), &keys)
+            .map_or_else(Response::Conflict, |()| Response::Done),
         Request::Scripts { series, .. } if series != cluster.shared.in_force.borrow().scripts.series => {
             Response::Scripts(Vec::new())
         }
         Request::Scripts { hashes, .. } => Response::Scripts(scripts(&hashes)),
+        Request::RestoreUsers(text) => {
+            edit::restore_users(cluster, &decode(&text).map_err(error)?).await.map(|()| Response::Done)?
+        }
         Request::Users => Response::Users(users::lines()),
         Request::ShareUsers { lines, .. } if lines != users::lines() => {
             return Err(error("its users have changed meanwhile"));

@@ -136,6 +136,7 @@ async fn merge(cluster: &Rc<Cluster>, newest: Newest) -> Result<Option<Newest>, 
 /// # Errors
 /// It is unknown whether the state was written.
 pub async fn write(cluster: &Cluster, newest: &Newest, next: State) -> Result<bool, String> {
+    invariant!(cluster.shared.writing.try_lock().is_err(), "a node writes one shared state at a time");
     invariant!(next.head.version > newest.state.head.version, "each shared state has a higher version");
     let written = store::write(&*cluster.registry, newest.revision, &newest.state, &next).await;
     let is_written = written.map_err(|error| error.to_string())?;

@@ -3,11 +3,11 @@
 use crate::common::cores::Cores;
 use crate::damage::pace;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_base::slot::{ShardId, Slot, TableId};
-use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot};
+use haypile_base::slot::{Slot, TableId};
+use haypile_engine::scheduler::messages::ReplicationSnapshot;
 use haypile_storage::store::{Digest, View};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -30,15 +30,6 @@ impl SlotDigest {
     pub fn name(&self) -> (TableId, Slot) {
         (self.table, Slot(self.slot))
     }
-}
-
-pub async fn snapshots(cores: &Cores, shards: &BTreeSet<ShardId>) -> Vec<ReplicationSnapshot> {
-    let answers = cores.ask_these(shards, |_| Replicate::Lend { hidden: false }).await;
-    let snapshot = |answer| match answer {
-        Replicated::Lent(snapshot) => *snapshot,
-        _ => unreachable!("every shard was asked for a snapshot"),
-    };
-    answers.into_iter().map(snapshot).collect()
 }
 
 /// Digests that are being computed. The thread ends soon after the last clone is dropped.

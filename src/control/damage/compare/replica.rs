@@ -2,7 +2,7 @@
 
 use super::Comparer;
 use super::messages::{Position, Request, Response};
-use super::reader::{Reading, snapshots};
+use super::reader::Reading;
 use crate::common::cores::Cores;
 use haypile_base::limits::compare::{CATCH_UP_WAIT, READERS_MAX, SILENCE};
 use haypile_base::slot::assignment::Peer;
@@ -57,7 +57,7 @@ async fn begin(comparer: &Rc<Comparer>, positions: Vec<Position>) -> Result<Resp
     let wanted: Wanted = wanted.filter(|((_, slot), _)| !failed.contains(slot)).collect();
     let shards = wanted.keys().map(|(_, slot)| map.shard_of(*slot)).collect();
     catch_up(cores, &shards, &wanted).await?;
-    let snapshots = snapshots(cores, &shards).await;
+    let snapshots = cores.snapshots(&shards, false).await;
     let is_equal = |at: &&SlotPosition| wanted.get(&(at.table, at.slot)) == Some(&(at.index, at.term));
     let slots =
         set::of(snapshots.iter().flat_map(|of| &of.positions).filter(is_equal).map(|at| (at.table, at.slot)));

@@ -3,6 +3,7 @@
 
 use super::sink::Sent;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
 use haypile_replication::from_redis::commands::StreamPosition;
 use haypile_replication::from_redis::rdb::{ValuePart, readable};
 use haypile_replication::from_redis::{SharedStatus, update};
@@ -70,6 +71,10 @@ impl<'f> Answers<'f> {
             (Sent::Command { end, .. }, Ok(())) => {
                 (self.commands, self.has_applied_any) = (self.commands + 1, true);
                 self.behind = if end.is_some() { 0 } else { self.behind + 1 };
+                invariant!(
+                    end.zip(self.applied).is_none_or(|(end, applied)| applied.offset < end.offset),
+                    "{end:?} did not count as applied before its reply"
+                );
                 self.applied = end.or(self.applied);
             }
             (Sent::Command { name, .. }, Err(error)) => self.fail(name, error),

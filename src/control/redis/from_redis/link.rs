@@ -9,6 +9,8 @@ use super::sink::Sink;
 use super::skipping::{SKIP_OPTION, Skipping};
 use super::spool::Spool;
 use haypile_base::error::ClientError;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::from_redis::commands::Command;
 use haypile_replication::from_redis::stream::{self, Event, Failure, MARK_BYTES, Machine};
@@ -288,7 +290,31 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
             self.machine.second(applied, wants_more, &mut self.to_primary)?;
             progress = true;
         }
+        if knobs::are_on() {
+            self.check();
+        }
         Ok(progress | self.write(cx))
+    }
+
+    fn check(&self) {
+        let applied = self.answers.applied;
+        let stages = [self.untouched.is_some(), self.copying, applied.is_some()];
+        invariant!(
+            stages.iter().filter(|is_in| **is_in).count() <= 1,
+            "no position survives a copy, or the stream after it: {stages:?}"
+        );
+        invariant!(
+            applied
+                .zip(self.machine.handed())
+                .is_none_or(|(applied, handed)| applied.offset <= handed.offset),
+            "{applied:?} is acknowledged only after its commands"
+        );
+        invariant!(
+            self.substitute.is_none() || self.event == Some(Event::Command),
+            "a substitute runs only in the place of its own command"
+        );
+        self.sink.check();
+        self.spool.check();
     }
 
     /// Sends commands to this server and processes its replies.

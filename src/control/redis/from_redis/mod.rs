@@ -24,7 +24,7 @@ use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::limits;
 use haypile_base::slot::CoreId;
-use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
+use haypile_base::util::locked;
 use haypile_frontend::request::session::Session;
 use haypile_io::peer::PeerNode;
 use haypile_replication::from_redis::stream::Login;
@@ -34,8 +34,8 @@ use std::cell::RefCell;
 use std::future::ready;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
@@ -181,15 +181,7 @@ impl RedisPrimary {
                 return None;
             }
         };
-        let ends =
-            self.cores.ask_cores(CoreRequest::LogEnds).await.into_iter().flat_map(
-                |response| match response {
-                    CoreResponse::LogEnds(ends) => ends,
-                    _ => unreachable!("cores answer what they are asked"),
-                },
-            );
-        let mut ends: Vec<_> = ends.map(|end| (end.shard, end.lsn)).collect();
-        ends.sort_unstable();
+        let ends = Vec::from_iter(self.cores.log_ends().await.into_iter().map(|(shard, end)| (shard, end.0)));
         let same = ends.iter().map(|(_, lsn)| *lsn).eq(resume_file.ends.iter().copied());
         let ours = resume_file.host == self.host && resume_file.port == self.port;
         if !(same && ours) {
@@ -204,7 +196,7 @@ impl RedisPrimary {
 
     fn save_position(&self, resume: Option<Resume>) {
         let Some(resume) = resume else { return };
-        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let status = locked(&self.status).clone();
         if status.stream_errors > 0 {
             tracing::info!("writes of the Redis were refused here: everything will be copied anew");
             return;
@@ -240,7 +232,7 @@ impl RedisPrimary {
     }
 
     fn note(&self) {
-        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let status = locked(&self.status).clone();
         let mut facts = self.facts.borrow_mut();
         facts.is_redis = true;
         facts.link = match status.phase {

@@ -8,6 +8,7 @@
 use crate::common::cores::Cores;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_storage::binlog::segment::Begun;
 use haypile_storage::binlog::{LogError, Lsn, Reader, RealDisk, Segment, Txn, segments};
 use haypile_storage::store::effects::{Origin, origin};
@@ -139,11 +140,7 @@ fn has_commands(log: &Path, upto: Lsn, of_redis: &Terms) -> Result<bool, LogErro
 
 /// Empty if there is no such file, or its format is unknown.
 fn read(path: &Path) -> io::Result<Terms> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(parse(&text).unwrap_or_default()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Terms::new()),
-        Err(error) => Err(error),
-    }
+    Ok(if_there(fs::read_to_string(path))?.and_then(|text| parse(&text)).unwrap_or_default())
 }
 
 fn parse(text: &str) -> Option<Terms> {

@@ -4,6 +4,7 @@
 //! crash, after other writes, and in a restored backup.
 
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_replication::from_redis::{Resume, StreamPosition};
 use std::fs;
 use std::io;
@@ -60,11 +61,7 @@ impl SavedResume {
 
     /// None if the file does not exist, or its format is unknown.
     pub fn read(path: &Path) -> io::Result<Option<SavedResume>> {
-        match fs::read_to_string(path) {
-            Ok(text) => Ok(SavedResume::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(if_there(fs::read_to_string(path))?.and_then(|text| SavedResume::parse(&text)))
     }
 }
 

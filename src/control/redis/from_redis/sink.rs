@@ -1,6 +1,7 @@
 //! Sends commands to this server over a client connection, and matches the replies to them. The number of
 //! unanswered commands is limited.
 
+use haypile_base::invariant;
 use haypile_base::resp::encode;
 use haypile_frontend::admin::command_table::CommandTable;
 use haypile_replication::from_redis::commands::{Command, StreamPosition};
@@ -40,6 +41,15 @@ pub enum Sent {
     },
 }
 
+/// Whether MULTI was sent, and no EXEC yet.
+#[derive(PartialEq)]
+enum Multi {
+    Closed,
+    Open,
+    /// Another database was selected within the transaction. If EXEC is refused, that did not happen.
+    WithSelect,
+}
+
 /// The connection to this server.
 pub struct Sink<S> {
     socket: S,
@@ -50,10 +60,7 @@ pub struct Sink<S> {
     selected: Option<u32>,
     /// Databases that were selected successfully before, so that another SELECT cannot fail.
     proven: HashSet<u32>,
-    /// MULTI was sent, and no EXEC yet.
-    in_transaction: bool,
-    /// Another database was selected within the transaction. If it is refused, that did not happen.
-    wanders: bool,
+    multi: Multi,
     commands: CommandTable,
     /// No command is accepted until the last one is answered.
     barred: bool,
@@ -73,13 +80,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
             under_way: VecDeque::new(),
             selected: None,
             proven: HashSet::new(),
-            in_transaction: false,
-            wanders: false,
+            multi: Multi::Closed,
             commands: CommandTable::default(),
             barred: false,
             full: false,
             buffer: vec![0; READ_BYTES].into_boxed_slice(),
         }
+    }
+
+    pub(super) fn check(&self) {
+        invariant!(
+            !self.idle() || !self.barred && !self.full,
+            "commands wait only for a reply that will come"
+        );
     }
 
     /// Whether it accepts another command.
@@ -100,7 +113,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
         }
         self.barred = !self.proven.contains(&db);
         self.selected = Some(db);
-        self.wanders |= self.in_transaction;
+        if self.in_transaction() {
+            self.multi = Multi::WithSelect;
+        }
         let db = db.to_string();
         self.send(&[b"SELECT", db.as_bytes()], Sent::Must(format!("SELECT {db}")));
         !self.barred
@@ -118,30 +133,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
         if !are_proven || !self.selects(db) {
             return false;
         }
-        if !std::mem::replace(&mut self.in_transaction, true) {
+        if !self.in_transaction() {
+            self.multi = Multi::Open;
             self.send(&[b"MULTI"], Sent::Queued { name: "multi".into() });
         }
         true
     }
 
     pub fn in_transaction(&self) -> bool {
-        self.in_transaction
+        self.multi != Multi::Closed
     }
 
     /// Runs the open transaction. `end` is the stream position after it.
     pub fn run_transaction(&mut self, end: Option<StreamPosition>) {
-        self.in_transaction = false;
+        invariant!(self.in_transaction(), "EXEC follows MULTI");
         self.send(&[b"EXEC"], Sent::Command { name: "exec".into(), end });
-        if std::mem::take(&mut self.wanders) {
+        if std::mem::replace(&mut self.multi, Multi::Closed) == Multi::WithSelect {
             (self.barred, self.selected) = (true, None);
         }
     }
 
     /// Drops a transaction that has begun: its end is not going to come.
     pub fn discard_transaction(&mut self) {
-        if std::mem::take(&mut self.in_transaction) {
+        if self.in_transaction() {
             self.send(&[b"DISCARD"], Sent::Must("DISCARD".into()));
-            (self.selected, self.wanders) = (None, false);
+            (self.selected, self.multi) = (None, Multi::Closed);
         }
     }
 
@@ -163,15 +179,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
 
     /// Restores a key in the selected database, or adds elements to it.
     pub fn restore(&mut self, key: &Key<'_>) {
+        invariant!(self.selected == Some(key.db) && !self.barred, "a key goes to its database {}", key.db);
         KeyCommand::Restore.encode(key, IfExists::Replace, &mut self.out);
         self.sent(Sent::Key { db: key.db, name: key.name.to_vec(), share: key.share });
     }
 
     /// Sends a command to the selected database.
     pub fn command(&mut self, command: &Command<'_>) {
+        invariant!(
+            self.selected == Some(command.db) && !self.barred,
+            "a write goes to its database {}",
+            command.db
+        );
+        invariant!(
+            self.in_transaction() == command.transaction.is_some(),
+            "a transaction has exactly the commands that it had on the primary"
+        );
         self.out.extend_from_slice(command.bytes);
         let name = command.name.to_owned();
-        self.sent(match self.in_transaction {
+        self.sent(match self.in_transaction() {
             true => Sent::Queued { name },
             false => Sent::Command { name, end: command.end },
         });

@@ -58,7 +58,8 @@ impl Skipping {
                 // It may have changed a key of a type that haypile has.
                 update(status, |status| {
                     status.unknown_commands += 1;
-                    status.stream_errors += 1;
+                    // A write at which the stream has stopped is counted already.
+                    status.stream_errors += u64::from(!std::mem::take(&mut status.is_stopped));
                 });
                 Unsupported::Command(name.to_ascii_uppercase())
             }

@@ -3,6 +3,7 @@
 //! The Redis would otherwise buffer that in memory, and close the connection when its limit is reached. The
 //! files are unlinked, so their space is freed as soon as they have been read, and after a crash.
 
+use haypile_base::invariant;
 use rustix::fs::fstatvfs;
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -21,6 +22,7 @@ const FILE_BYTES: u64 = 1 << 30;
 const FILES_MAX: usize = 256;
 
 /// The queue. No more than a few pieces of it are in memory.
+#[derive(Default)]
 pub struct Spool {
     /// Where the files are made.
     dir: PathBuf,
@@ -50,14 +52,12 @@ enum Done {
 
 impl Spool {
     pub fn new(dir: &Path) -> Spool {
-        Spool {
-            dir: dir.to_path_buf(),
-            front: Vec::new(),
-            taken: 0,
-            files: VecDeque::new(),
-            back: Vec::new(),
-            job: None,
-            full: false,
+        Spool { dir: dir.to_path_buf(), ..Spool::default() }
+    }
+
+    pub(super) fn check(&self) {
+        for (at, SpoolFile { read, written, .. }) in self.files.iter().enumerate() {
+            invariant!(read < written && (at == 0 || *read == 0), "files are read in order, and then freed");
         }
     }
 

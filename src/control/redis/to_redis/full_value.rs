@@ -4,7 +4,7 @@ use crate::common::cores::Cores;
 use haypile_base::slot::{ShardId, SlotHash};
 use haypile_commands::types::dump::Reader;
 use haypile_commands::types::list::Remembered;
-use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot};
+use haypile_engine::scheduler::messages::ReplicationSnapshot;
 use haypile_replication::to_redis::changes::OwnedKey;
 use haypile_replication::to_redis::full_value;
 use haypile_storage::binlog::Lsn;
@@ -31,13 +31,9 @@ pub fn begin(cores: Rc<Cores>, keys: Vec<OwnedKey>, reader: Reader) -> Receiver<
     tokio::task::spawn_local(async move {
         let map = cores.node.map();
         let shards: BTreeSet<ShardId> = keys.iter().map(|key| map.shard_of(key.slot)).collect();
-        let snapshot = cores.ask_these(&shards, |_| Replicate::Lend { hidden: false }).await.into_iter();
-        let snapshot = snapshot.map(|snapshot| match snapshot {
-            Replicated::Lent(snapshot) => *snapshot,
-            _ => unreachable!("every shard was asked for a way to read it"),
-        });
+        let snapshot = cores.snapshots(&shards, false).await;
         let snapshot: Vec<(ShardId, ReplicationSnapshot)> = shards.into_iter().zip(snapshot).collect();
-        let hash = cores.node.hash;
+        let (hash, failure) = (cores.node.hash, give.clone());
         let read = move || {
             for key in keys {
                 let shard = map.shard_of(key.slot);
@@ -49,7 +45,8 @@ pub fn begin(cores: Rc<Cores>, keys: Vec<OwnedKey>, reader: Reader) -> Receiver<
             }
         };
         if let Err(error) = std::thread::Builder::new().name("key-to-redis".into()).spawn(read) {
-            tracing::error!(%error, "starting a thread that reads keys for a Redis");
+            // Closing the channel alone would say that all keys are sent.
+            drop(failure.send(Sent::Failed(format!("starting a thread that reads keys: {error}"))).await);
         }
     });
     take

@@ -7,6 +7,8 @@ use super::stream::Stream;
 use crate::primary::attached::AttachedReplica;
 use crate::primary::context::PrimaryContext;
 use haypile_base::clock::steady_ms;
+use haypile_base::invariant;
+use haypile_base::knobs;
 use haypile_base::limits::REPLICA_TICK;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::parse::{ParseLimits, Parser};
@@ -151,6 +153,9 @@ impl Connected {
                 return Stop::Connection("CLIENT KILL was sent".into());
             }
             self.note(replica);
+            if knobs::are_on() {
+                self.check(replica);
+            }
             let has_unsent = self.begins && self.sent < self.stream.offset;
             let has_capacity = self.stream.has_capacity(self.sent);
             tokio::select! {
@@ -170,6 +175,13 @@ impl Connected {
                 },
             }
         }
+    }
+
+    fn check(&self, replica: &RedisReplica<'_>) {
+        let order = [self.applied, self.sent, self.stream.offset];
+        invariant!(order.is_sorted(), "applied, sent and made bytes ascend: {order:?}");
+        invariant!(self.has_copy || replica.attached.facts.offset == 0, "a Redis counts only with its copy");
+        self.stream.check(self.sent);
     }
 
     /// Reads, makes and writes what is possible now.

@@ -8,6 +8,7 @@
 use crate::common::log_dir::LogDir;
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::limits::REPLICA_READ_BYTES;
 use haypile_base::slot::ShardId;
 use haypile_replication::protocol::primary::LogRecord;
@@ -160,6 +161,10 @@ impl Merge {
             merged.has_all_shards = true;
             for of in participants.iter().filter(|of| of.shard != shard) {
                 let part = self.pop(of.shard);
+                invariant!(
+                    matches!(part.txn, Some(Txn::Part { home, home_lsn, .. }) if (home, home_lsn) == merged.at[0]),
+                    "a commit record is merged only with its own participant records"
+                );
                 merged.at.push((of.shard, part.lsn));
                 merged.touches.extend(part.touches);
             }
@@ -170,6 +175,12 @@ impl Merge {
     fn pop(&mut self, shard: ShardId) -> LogRecord {
         let of = &mut self.0[usize::from(shard.0)];
         let record = of.ready.pop_front().expect("the caller has seen a record here");
+        invariant!(
+            of.taken < record.lsn && record.lsn <= of.read,
+            "{shard:?} is merged in order: {:?} after {:?}",
+            record.lsn,
+            of.taken
+        );
         of.taken = if of.ready.is_empty() { of.read } else { record.lsn };
         record
     }

@@ -8,16 +8,18 @@ use crate::common::latches;
 use crate::primary::failed_disk::REFUSAL;
 use haypile_base::clock::now_ms;
 use haypile_base::limits;
+use haypile_base::util::files::remove_if_there;
+use haypile_base::util::locked;
 use haypile_commands::program::registry;
 use haypile_commands::types::dump::Reader;
-use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot};
+use haypile_engine::scheduler::messages::ReplicationSnapshot;
 use haypile_io::runtime::priority::give_way;
 use haypile_replication::to_redis::rdb_file::{NoteLarge, RdbContents};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// How many pieces the thread may be ahead of the consumer.
@@ -40,15 +42,11 @@ pub enum Part<N> {
 pub async fn moment(cores: &Rc<Cores>) -> Result<Vec<ReplicationSnapshot>, String> {
     let latches = latches::latch_all(cores).await;
     let _latches = latches.ok_or("commands that write have taken too long to end")?;
-    let snapshot = cores.ask_each(|_| Replicate::Lend { hidden: false }).await.into_iter();
+    let snapshots = cores.snapshots(&cores.shards().collect(), false).await;
     if !cores.failed_slots().is_empty() {
         return Err(REFUSAL.into());
     }
-    let snapshot = snapshot.map(|snapshot| match snapshot {
-        Replicated::Lent(snapshot) => *snapshot,
-        _ => unreachable!("every shard was asked for a way to read it"),
-    });
-    Ok(snapshot.collect())
+    Ok(snapshots)
 }
 
 /// The options of a copy.
@@ -135,13 +133,10 @@ fn through_file<N: Note>(
 fn nameless(dir: &Path) -> io::Result<File> {
     /// The copies of all replicas use the same name for a moment.
     static NAME: Mutex<()> = Mutex::new(());
-    let _alone = NAME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = locked(&NAME);
     let path = dir.join(FILE);
     // Remove what a crash between the next two steps may have left.
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_there(&path)?;
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;
     fs::remove_file(&path)?;
     Ok(file)

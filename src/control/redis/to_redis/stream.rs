@@ -6,6 +6,7 @@
 use super::full_value;
 use super::merge::{Lost, Merge, Merged};
 use crate::common::cores::Cores;
+use haypile_base::invariant;
 use haypile_base::keyevent::Publication;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_base::value::Blob;
@@ -102,6 +103,15 @@ impl Stream {
             records: 0,
             record_bytes: 0,
         }
+    }
+
+    pub(super) fn check(&self, sent: u64) {
+        invariant!(self.resumes_at(sent + 1).is_some(), "the backlog has all bytes after {sent}");
+        let (offset, ends) = self.marks.back().expect("the last mark stays");
+        invariant!(
+            *offset <= self.offset && ends.iter().zip(self.merge.taken()).all(|(end, taken)| *end <= taken),
+            "an offset stands only for records that are in the stream: {offset}, {ends:?}"
+        );
     }
 
     pub fn reader(&self) -> Reader {
@@ -230,6 +240,10 @@ impl Stream {
     /// Notes that a key's full value was sent, as it was at this LSN of its shard, with this row.
     pub fn note_full_value(&mut self, key: OwnedKey, (shard, upto): (ShardId, Lsn), row: Option<&Row>) {
         let taken = self.merge.taken();
+        invariant!(
+            upto >= taken[usize::from(shard.0)],
+            "a full value is not older than the commands before it"
+        );
         self.sent_in_full.retain(|_, (shard, upto)| taken[usize::from(shard.0)] < *upto);
         if let Some(list) = row.and_then(full_value::remembered) {
             self.feed.lists.note(key.table, key.name.clone(), list);

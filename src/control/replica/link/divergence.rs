@@ -6,16 +6,21 @@
 //!
 //! From the first slot that is replaced to the end of the full sync, the slots that the primary sends are incomplete.
 
-use super::PrimaryLink;
+use super::{Awaits, PrimaryLink, TaskResult};
+use crate::common::blocking::blocking;
 use crate::common::latches;
+use crate::primary::audit;
 use crate::replica::dropped::{self, Log, SavedTails};
 use haypile_base::clock::now_ms;
+use haypile_base::invariant;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_base::sometimes;
 use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_replication::protocol::history::Diverged;
-use haypile_replication::protocol::replica::Event;
+use haypile_replication::protocol::replica::{Action, Event};
+use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +39,7 @@ pub(super) struct KnownPrimary {
 impl PrimaryLink {
     /// Saves the records that the primary lacks, or rejects the primary.
     pub(super) fn save_dropped(&mut self, slots: Vec<Diverged>, ends: Vec<(ShardId, Lsn)>) {
-        let (cores, save_sender, here) = (self.cores.clone(), self.save_sender.clone(), self.slots_here);
+        let (cores, here) = (self.cores.clone(), self.slots_here);
         let mut diverged: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
         for Diverged { slot: (_, slot), .. } in &slots {
             diverged.entry(cores.node.map.borrow().shard_of(*slot)).or_default().insert(*slot);
@@ -44,6 +49,7 @@ impl PrimaryLink {
             diverged.remove(&shard).map(|slots| Log { shard, dir, end, slots })
         };
         let logs: Vec<Log> = ends.into_iter().filter_map(log).collect();
+        invariant!(diverged.is_empty(), "the logs of all diverged slots are searched: {diverged:?}");
         let primary = {
             let facts = self.facts.borrow();
             format!("{}:{}", facts.host, facts.port)
@@ -52,7 +58,7 @@ impl PrimaryLink {
         let may_replace = named && has_written && first == self.machine.primary();
         let force = if self.slots.is_some() { "SLOTSSLAVEOF" } else { "REPLICAOF" };
         let dropped = self.dropped.clone();
-        tokio::task::spawn_local(async move {
+        self.spawn(async move {
             let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
             let must_know = !may_replace && cores.has_keys(tables).await;
             let save = move || {
@@ -65,13 +71,40 @@ impl PrimaryLink {
                 }
                 let saved = dropped.save(&primary, tails, &logs, now_ms())?;
                 log_saved(&saved);
+                audit::log_truncated(&saved.tails);
+                sometimes!(DroppedRecordsSaved, saved.records > 0);
                 Ok(Event::Kept { rewinds: saved.rewinds })
             };
-            let saved: Result<Event, String> =
-                tokio::task::spawn_blocking(save).await.map_err(|error| error.to_string()).flatten();
-            // The link may have ended.
-            let _ = save_sender.send(saved.unwrap_or_else(|why| Event::NotKept { why }));
+            TaskResult::Saved(blocking(save).await.unwrap_or_else(|why| Event::NotKept { why }))
         });
+    }
+
+    /// Checks that the node is in a state in which the action does no harm.
+    pub(super) fn check_action(&self, action: &Action) {
+        let is_loading = self.cores.published.is_loading();
+        match action {
+            Action::Apply { portion: batch, .. } => {
+                for touch in &batch.touches {
+                    invariant!(
+                        !audit::is_primary_of(&self.cores, touch),
+                        "{touch:?} comes from the slot's only writer"
+                    );
+                }
+                audit::log_record(&batch.touches, &batch.body);
+            }
+            Action::Adopt { .. } | Action::Rewind { .. } => {
+                invariant!(is_loading || self.is_incomplete(), "no client reads slots that are replaced");
+                let offset = self.saved_offset.as_ref().and_then(|saved| saved.offset());
+                invariant!(
+                    offset.is_none() || !matches!(action, Action::Rewind { .. }),
+                    "the saved offset {offset:?} counts no dropped records"
+                );
+            }
+            Action::Send(Message::Reached { .. }) => {
+                invariant!(!self.is_incomplete(), "incomplete data reaches no mark");
+            }
+            _ => {}
+        }
     }
 
     /// A full sync neither harms nor completes the slots that the primary does not offer.
@@ -104,18 +137,24 @@ impl PrimaryLink {
 
     /// Once the data is whole it must be durable, or a power failure could take the node back to before that.
     pub(super) fn sync_if_whole(&mut self) {
-        if self.syncing.is_none() && self.machine.has_whole_transactions() && self.is_incomplete() {
-            let cores = self.cores.clone();
-            self.syncing = Some(tokio::task::spawn_local(async move { cores.sync_logs().await }));
+        let syncs = matches!(self.awaits, Awaits::Sync(_));
+        if !syncs && self.machine.has_whole_transactions() && self.is_incomplete() {
+            sometimes!(FullSyncNotYetDurable);
+            let (cores, ends) = (self.cores.clone(), self.machine.own_ends().to_vec());
+            self.wait_for(Awaits::Sync(self.spawn(async move {
+                cores.sync_logs().await;
+                invariant!(
+                    cores.shards().zip(&ends).all(|(shard, end)| !cores.awaits_sync(shard, *end)),
+                    "a full sync ends only when the logs are durable up to {ends:?}"
+                );
+                TaskResult::Synced
+            })));
         }
     }
 
-    pub(super) fn stop_syncing(&mut self) {
-        self.syncing.take().into_iter().for_each(|task| task.abort());
-    }
-
     pub(super) async fn end_full_sync(&mut self) {
-        self.syncing = None;
+        invariant!(self.machine.has_its_copies(), "a full sync ends only with all its copies");
+        self.awaits = Awaits::Nothing;
         self.incomplete.remove(self.offered_slots().as_deref()).await;
     }
 }

@@ -6,11 +6,13 @@
 //! and preallocate their logs, and a task latches the keys. Up to there the link may end. Then the lowest shard logs the
 //! commit record, and nothing stops the shards from applying their shares.
 
-use super::PrimaryLink;
+use super::{Awaits, PrimaryLink, TaskResult};
 use crate::common::cores::Cores;
 use crate::common::latches::{self, MultiShardRecords};
 use crate::replica::rewind;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
+use haypile_base::sometimes;
 use haypile_engine::scheduler::messages::replication::{ReplicatedCommit, Share};
 use haypile_engine::scheduler::messages::{LinkId, Replicate, Replicated, ReplicationSnapshot, ShardBatch};
 use haypile_engine::scheduler::replicated_body;
@@ -42,16 +44,28 @@ pub(super) enum Queued {
     Rewind(Vec<Rewound>),
 }
 
-/// Records made for a rewind. `ticket` is that of the connection for which they were made, and `keys` is the
-/// number of keys in each slot.
+/// Records made for a rewind. `keys` is the number of keys in each slot.
 pub(super) struct RewindRecords {
-    ticket: u64,
     shard: ShardId,
     keys: Vec<u64>,
     made: Result<Vec<ShardBatch>, (SlotName, String)>,
 }
 
 impl PrimaryLink {
+    pub(super) fn check_requests(&self) {
+        match self.awaits {
+            Awaits::Positions(_) => invariant!(
+                self.shared_records.is_idle() && self.batches.iter().all(Vec::is_empty),
+                "no record is applied behind the request for positions"
+            ),
+            _ => invariant!(self.abandoned.is_idle(), "the latches of an earlier connection are released"),
+        }
+        for of in &self.requests {
+            invariant!(of.queued.is_empty() || of.making.is_some(), "requests wait only for a rewind");
+            invariant!(!of.unanswered.contains(&0), "each rewind that was sent will be answered");
+        }
+    }
+
     /// Sends the pending batches to the shards. If records concern several shards, their keys are latched
     /// first, so that no reader sees half of one, and later batches wait. All batches wait for a rewind: if
     /// the link ends, the rewinding shard must not lack what the others were sent.
@@ -72,12 +86,9 @@ impl PrimaryLink {
         if names.is_empty() {
             return self.send_batches(batches);
         }
-        let (cores, latches, number) = (self.cores.clone(), self.latches.clone(), self.cores.next_ticket());
+        let (cores, number) = (self.cores.clone(), self.cores.next_ticket());
         self.shared_records = MultiShardRecords::Latching { number, batches };
-        tokio::task::spawn_local(async move {
-            // If the link has ended, dropping the message releases the latches.
-            let _ = latches.send(latches::latch(cores, number, names, true).await);
-        });
+        self.spawn(async move { TaskResult::Latched(latches::latch(cores, number, names, true).await) });
     }
 
     fn prepare(&mut self) {
@@ -105,6 +116,7 @@ impl PrimaryLink {
     pub(super) fn prepared(&mut self, shard: ShardId, end: Lsn) {
         let MultiShardRecords::Preparing { shares, unprepared } = &mut self.shared_records else { return };
         shares.iter_mut().filter(|share| share.shard == shard).for_each(|share| share.after = end);
+        invariant!(unprepared.contains(&shard), "{shard:?} is prepared once for each transaction");
         unprepared.retain(|of| *of != shard);
         if unprepared.is_empty() {
             let (wanted, unwanted) = oneshot::channel();
@@ -134,6 +146,10 @@ impl PrimaryLink {
 
     /// These batches do not queue behind a rewind that was requested later, since they are for other slots.
     pub(super) fn send_batches(&mut self, batches: Vec<Vec<ShardBatch>>) {
+        invariant!(
+            batches.iter().flatten().filter(|batch| batch.shared).count() < 2,
+            "batches that belong together are applied as a transaction"
+        );
         for (shard, batches) in (0..).map(ShardId).zip(batches).filter(|(_, batches)| !batches.is_empty()) {
             self.cores.ask(self.ticket, shard, Replicate::Append(batches.into()));
         }
@@ -165,26 +181,23 @@ impl PrimaryLink {
 
     /// The shard's snapshot has arrived, and a thread now makes the records of the rewind.
     pub(super) fn rewind(&mut self, shard: ShardId, snapshot: ReplicationSnapshot) {
+        invariant!(
+            snapshot.upto >= self.requests[usize::from(shard.0)].end_before
+                || self.cores.published.disks.has_failed(shard),
+            "a rewind of {shard:?} sees all dropped records"
+        );
         let making = self.requests[usize::from(shard.0)].making.as_mut();
         let slots = std::mem::take(making.expect("the snapshot was requested for a rewind"));
         let keys: Vec<u64> = slots.iter().map(|rewound| rewound.keys.len() as u64).collect();
-        let (records, ticket) = (self.records.clone(), self.ticket);
-        tokio::task::spawn_local(async move {
+        let first = (slots[0].at.table, slots[0].at.slot);
+        self.spawn(async move {
             let made = tokio::task::spawn_blocking(move || rewind::records(snapshot, slots)).await;
-            let Ok(made) = made else {
-                return tracing::error!(shard = shard.0, "making the records of a rewind failed");
-            };
-            // The link may have ended.
-            let _ = records.send(RewindRecords { ticket, shard, keys, made });
+            let made = made.unwrap_or_else(|error| Err((first, error.to_string())));
+            TaskResult::Rewind(RewindRecords { shard, keys, made })
         });
     }
 
-    pub(super) fn rewind_made(&mut self, records: RewindRecords) {
-        let RewindRecords { ticket, shard, keys, made } = records;
-        if ticket != self.ticket {
-            // The records were made for an earlier connection.
-            return;
-        }
+    pub(super) fn rewind_made(&mut self, RewindRecords { shard, keys, made }: RewindRecords) {
         match made {
             Ok(batches) => {
                 let of = &mut self.requests[usize::from(shard.0)];
@@ -194,6 +207,7 @@ impl PrimaryLink {
                 for batch in batches {
                     self.cores.ask(self.ticket, shard, Replicate::Rewind(batch));
                 }
+                sometimes!(RewindSent);
                 self.send_queued(shard);
             }
             Err((slot, why)) => self.handle(Event::NotRewound { slot, why }),
@@ -210,6 +224,7 @@ pub(super) async fn commit_ended(records: &mut MultiShardRecords) -> Refusal {
 }
 
 async fn commit(cores: Rc<Cores>, mut shares: Vec<Share>, unwanted: oneshot::Receiver<()>) -> Refusal {
+    invariant!(shares.is_sorted_by(|a, b| a.shard < b.shard), "the lowest shard logs the commit record");
     let (ticket, mut answers) = cores.route();
     shares.iter_mut().for_each(|share| share.driver.ticket = ticket);
     let (body, coordinator, count) = (replicated_body::encode(&shares), shares[0].shard, shares.len());
@@ -225,6 +240,7 @@ async fn commit(cores: Rc<Cores>, mut shares: Vec<Share>, unwanted: oneshot::Rec
     };
     let commit = ReplicatedCommit { id: latches.id(), body, shares };
     cores.ask(ticket, coordinator, Replicate::Commit(commit.into()));
+    sometimes!(ReplicaCommitBegun, count > 1);
     let mut refusal = None;
     for _ in 0..count {
         if let (shard, Replicated::Refused(why)) =

@@ -1,6 +1,7 @@
 //! Side messages: what a primary sends besides records, which is its function libraries and messages for
 //! subscribers. Records never wait for them.
 
+use crate::common::blocking::blocking;
 use bytes::Bytes;
 use haypile_base::keyevent::Publication;
 use haypile_base::limits::RELAYED_WAITING_MAX;
@@ -60,9 +61,7 @@ async fn keep_functions(mut received: watch::Receiver<Bytes>) {
             true => Ok(()),
             false => restore_libraries(&dump, Policy::Flush).map_err(|error| error.0.into_owned()),
         };
-        let restored =
-            tokio::task::spawn_blocking(restore).await.map_err(|error| error.to_string()).flatten();
-        if let Err(why) = restored {
+        if let Err(why) = blocking(restore).await {
             tracing::error!(why, "the primary's functions could not be kept");
             received.mark_changed();
             tokio::time::sleep(PAUSE).await;

@@ -10,9 +10,11 @@ pub mod log_size;
 pub mod measure;
 
 use super::flush::Flusher;
+use super::pacer;
 use crate::scheduler::context::Context;
 use crate::scheduler::disk_bound::DiskBound;
 use crate::scheduler::disk_use::{Bounded, DataUse, Usage};
+use crate::shard::key_uses::Counted;
 use crate::shard::state::{Room, Shard};
 use crate::shard::unflushed::Allowance;
 use compaction::Compaction;
@@ -45,8 +47,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// What the shard takes. None if nothing has a bound, or the files are not measured yet. A shard whose disk has
-    /// failed takes nothing that the others could not use.
+    /// The shard's use of the disk. None if nothing has a bound, or the files are not measured yet. A shard whose disk
+    /// has failed reports zero, so that the other shards may use the whole bound.
     pub(crate) fn usage(&self, shard: &Shard, bound: &DiskBound) -> Option<Usage> {
         if shard.has_failed() {
             return Some(Usage::default());
@@ -71,7 +73,8 @@ impl DiskSpace {
         let disk_bytes =
             space.all_bytes + log.file_bytes() + shard.flush_room.reserve_bytes() + SHARD_OTHER_BYTES;
         let memtable_bytes = hot.memtable_bytes() + if hot.is_frozen() { hot.older_bytes() } else { 0 };
-        let peak_bytes = disk_bytes + space.compaction_bytes + memtable_bytes as u64 + log.segment_bytes();
+        let coming_bytes = memtable_bytes as u64 + log.segment_bytes() + pacer::reserve_bytes(shard);
+        let peak_bytes = disk_bytes + space.compaction_bytes + coming_bytes;
         Some(Usage { disk_bytes, peak_bytes, data: data.collect() })
     }
 
@@ -96,14 +99,22 @@ impl DiskSpace {
             flusher.check_space();
         }
         flusher.limit_threshold(shard, budget.map(|budget| budget.flush_bytes));
-        let counted = eviction::counted(bound.settings.policy).filter(|_| bound.has_bounds());
-        shard.data.count_uses(counted, self.round_bytes(bound));
+        self.count_uses(shard, bound);
         self.sizes.follow_bounds(shard, file_bytes, context);
         if context.disk.has_bounds() {
             self.flush_if_useful(shard, flusher, context);
             self.compact_if_useful(shard, flusher, context);
         }
         Ok(())
+    }
+
+    /// Frequencies are counted without a bound too, since `redis-cli --hotkeys` asks for them.
+    pub(crate) fn count_uses(&self, shard: &mut Shard, bound: &DiskBound) {
+        let counted = eviction::counted(bound.settings.policy);
+        match bound.has_bounds() {
+            true => shard.data.count_uses(counted, self.round_bytes(bound)),
+            false => shard.data.count_uses(counted.filter(|of| *of == Counted::Frequency), u64::MAX),
+        }
     }
 
     /// How much passes through the shard's memtables while its part of a bound is filled once.

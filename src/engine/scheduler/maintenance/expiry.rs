@@ -8,10 +8,14 @@ use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
 use crate::scheduler::tasks::pending_reads::Brought;
-use crate::shard::state::Shard;
+use crate::shard::hot::RowNameRef;
+use crate::shard::invariants::Uncached;
+use crate::shard::state::{Shard, WriteKind};
 use bytes::Bytes;
+use haypile_base::invariant;
 use haypile_base::limits::{self, EXPIRE_BATCH, EXPIRE_READ_BATCH};
 use haypile_base::slot::TableId;
+use haypile_base::sometimes;
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{FetchedValue, StoreError, Wanted};
@@ -95,11 +99,11 @@ impl Expiry {
 
 /// What became of a due entry.
 enum Due {
-    /// Its key is deleted, and the entry with it.
+    /// The key was deleted, and its entry in the time index with it.
     Expired,
-    /// It belongs to no row any more.
+    /// The key is gone or has another expiry time by now, so the entry is garbage.
     Stale,
-    /// It must be found again.
+    /// The key cannot be finished now, so a later search must find the entry again.
     Retry,
     /// Another node or shard decides about its slot.
     Elsewhere,
@@ -113,7 +117,10 @@ impl Expiry {
         let (until_ms, monotonic_ms) = (until_ms(context), context.clock.monotonic_ms());
         // A replica deletes nothing by itself: its primary's log says when.
         let expires = until_ms > 0 && !context.published.is_replica();
-        let admits = expires && !context.paused_writes && !context.keeps_expired && shard.admits(true);
+        let admits = expires
+            && !context.paused_writes
+            && !context.keeps_expired
+            && shard.may_write(WriteKind::DELETION);
         self.memtable_lag_ms = if admits { self.expire_written(shard, context) } else { 0 };
         if !expires || self.round.is_some() || monotonic_ms < self.next_ms {
             return;
@@ -126,9 +133,10 @@ impl Expiry {
         self.retry_from_ms = self.retry_from_ms.min(shard.data.take_earliest_flushed_expiry());
         let (id, after, reader) = (shard.id, self.after.clone(), shard.data.store.reader());
         let elsewhere = context.generations_expired_elsewhere(&shard.data.slots);
-        context.jobs.run(false, move || JobResult::Upkeep {
-            shard: id,
-            event: MaintenanceEvent::Due(due_keys::due(&reader, &after, &elsewhere, until_ms)),
+        context.jobs.run(false, move || {
+            let due = due_keys::due(&reader, &after, &elsewhere, until_ms);
+            sometimes!(ExpiredKeysFound, due.as_ref().is_ok_and(|due| !due.is_empty()));
+            JobResult::Upkeep { shard: id, event: MaintenanceEvent::Due(due) }
         });
     }
 
@@ -173,7 +181,7 @@ impl Expiry {
                 let fetched = brought.if_current(&shard.data);
                 self.expire(shard, keys, fetched, context).iter().for_each(|key| self.retry_later(key));
             }
-            // The next search from the start of the index finds them again.
+            // The next search from the start of the index finds the unread keys again.
             Err(error) => tracing::error!(shard = shard.id.0, %error, "reading what expires failed"),
         }
         self.end_round_if_done(shard, context);
@@ -196,11 +204,12 @@ impl Expiry {
             let key = DueKey { expire_ms: *expire_ms, incarnation: *generation, name };
             let again_ms = match self.expire_key(shard, &key, None, context) {
                 Due::Expired | Due::Stale => {
+                    invariant!(!is_needed(shard, &key, context), "a row that expires keeps its entry");
                     oldest_ms = oldest_ms.min(key.expire_ms);
                     continue;
                 }
                 Due::Retry | Due::Cold => now_ms,
-                // It may come back with the slot.
+                // The slot may come back to this shard, which must then expire the key.
                 Due::Elsewhere => now_ms + ELSEWHERE_AGAIN_MS,
             };
             shard.data.still_due(entry, again_ms);
@@ -214,6 +223,7 @@ impl Expiry {
 
     fn end_round_if_done(&mut self, shard: &mut Shard, context: &mut Context) {
         if let Some(ended) = self.round.take_if(|round| round.cold.is_empty()) {
+            invariant!(ended.reading.is_empty(), "a round ends after its last read");
             self.plan_next(ended, until_ms(context), context.clock.monotonic_ms());
             self.tick(shard, context);
         }
@@ -236,10 +246,16 @@ impl Expiry {
         let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_replica();
         let mut cold = Vec::new();
         for key in due {
-            let may_write = expires && shard.accepts(true) && shard.log.has_capacity();
+            let may_write = expires && shard.may_write(WriteKind::DELETION) && shard.log.has_capacity();
             match if may_write { self.expire_key(shard, &key, fetched, context) } else { Due::Retry } {
                 Due::Expired => {}
-                Due::Stale => shard.data.forget_due(key.expire_ms, key.incarnation, &key.name),
+                Due::Stale => {
+                    invariant!(
+                        !is_needed(shard, &key, context),
+                        "a row that expires stays in the time index"
+                    );
+                    shard.data.forget_due(key.expire_ms, key.incarnation, &key.name);
+                }
                 Due::Retry | Due::Elsewhere => self.retry_later(&key),
                 Due::Cold => cold.push(key),
             }
@@ -285,13 +301,22 @@ impl Expiry {
                 self.hashes.push((table, key.name.clone()));
                 Due::Retry
             }
-            // The clock has stepped back since the entry was found, and no other one says when the key ends.
+            // The clock has stepped back since the entry was found. Keep it: the key has no other in the time index.
             Some(Some(row)) if row.expire_ms == Some(key.expire_ms) => Due::Retry,
             // The key has changed: if its new row expires, that has an entry of its own.
             Some(_) => Due::Stale,
             None => Due::Cold,
         }
     }
+}
+
+/// Whether the key's present row has the time of this entry. False if only the disk can tell.
+fn is_needed(shard: &Shard, key: &DueKey, context: &Context) -> bool {
+    let (data, name) = (&shard.data, RowNameRef { incarnation: key.incarnation, name: &key.name });
+    let slot =
+        data.slots.slot_of_generation(key.incarnation, |table| context.hash_of(table).slot_of(&key.name));
+    let row = slot.and_then(|_| Uncached { hot: &data.hot, store: &data.store }.row(name)?);
+    row.is_some_and(|row| [row.expire_ms, row.field_expire_ms].contains(&Some(key.expire_ms)))
 }
 
 fn until_ms(context: &Context) -> u64 {

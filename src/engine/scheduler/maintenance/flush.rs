@@ -96,22 +96,29 @@ pub struct Flushed {
     pub sizes: FlushSizes,
 }
 
+/// Work for which RocksDB is given no new files. The replication thread does one at a time. A move to another disk
+/// needs more: under `Shard::is_relocating`, no flush even begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeptFor {
+    Backup,
+    /// Unlike a backup, a repair cannot be abandoned at shutdown.
+    Repair,
+}
+
 /// The state machine that flushes one shard. All its times are from the monotonic clock.
+#[derive(Default)]
 pub struct Flusher {
     stage: Stage,
     /// Size of the memtable at which it is flushed, bytes.
     threshold_bytes: u64,
-    /// What the memory budget allows it to be.
+    /// The highest `threshold_bytes` that the memory budget allows.
     threshold_max_bytes: u64,
     wanted: bool,
     /// The reserve of `FlushSpace` is to get another size.
     checks_space: bool,
     /// RocksDB is so far behind with compactions that no flush begins.
     held: bool,
-    /// RocksDB is given no new files, because a backup is linking those that it has.
-    files_kept: bool,
-    /// The same because the store is being repaired, which a shutdown cannot abandon.
-    pub(crate) is_in_repair: bool,
+    kept_for: Option<KeptFor>,
     /// The earliest time for the next check for disk space.
     next_check_ms: u64,
     /// The number of flushes that have begun, and of those that have ended.
@@ -144,32 +151,39 @@ impl Flusher {
     /// `replay_ms` is how long recovery may take to replay the log.
     pub fn new(threshold_bytes: u64, replay_ms: u64, persisted: Lsn) -> Flusher {
         Flusher {
-            stage: Stage::Idle,
             threshold_bytes,
             threshold_max_bytes: threshold_bytes,
-            wanted: false,
-            checks_space: false,
-            ingestions: 0,
-            held: false,
-            files_kept: false,
-            is_in_repair: false,
-            next_check_ms: 0,
-            begun: 0,
-            ended: 0,
-            files: 0,
-            deleted_rows: 0,
             persisted,
-            recovery_from: Lsn::ZERO,
-            readable_from: Lsn::ZERO,
             replay_ms,
-            garbage_since_ms: None,
-            participant_since_ms: None,
-            pins: VecDeque::new(),
+            ..Flusher::default()
         }
     }
 
     pub fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
+    }
+
+    /// Asserts that the stage agrees with the shard's memtables and log.
+    pub(crate) fn check(&self, shard: &Shard) {
+        let Flusher { persisted, recovery_from, .. } = *self;
+        let has_begun = !matches!(self.stage, Stage::Idle | Stage::CheckingSpace | Stage::Beginning);
+        assert_eq!(shard.data.hot.is_frozen(), has_begun, "a memtable is frozen for as long as its flush");
+        assert_eq!(self.begun, self.ended + u64::from(has_begun), "each flush ends before the next begins");
+        if let Stage::Ingesting(flush) = &self.stage {
+            assert!(flush.written <= shard.stable.upto(), "RocksDB is given only what is stable");
+        }
+        assert_eq!(self.ingestions % 2 == 1, self.is_ingesting(), "each ingestion is counted at both ends");
+        assert!(
+            shard.data.applied_before.is_none_or(|lsn| lsn > persisted.0),
+            "recovery would replay a record that is applied in part"
+        );
+        assert!(self.pins.front().is_none_or(|(lsn, _)| *lsn > persisted), "no pin outlasts its flush");
+        assert!(
+            recovery_from == Lsn::ZERO
+                || (shard.log.first_kept()..=persisted.next()).contains(&recovery_from),
+            "the log has all that recovery needs: from {recovery_from:?}, with files up to {persisted:?}"
+        );
+        assert!(!shard.is_relocating || self.kept_for.is_none(), "no shard moves in a backup or a repair");
     }
 
     /// The flush waits for the log: it is to be synced at once.
@@ -194,8 +208,18 @@ impl Flusher {
 
     /// Gives RocksDB no new files while `keep` is true. Returns false if it is ingesting some right now.
     pub fn keep_files(&mut self, keep: bool) -> bool {
-        self.files_kept = keep;
+        self.keep_files_for(KeptFor::Backup, keep)
+    }
+
+    pub(crate) fn keep_files_for(&mut self, work: KeptFor, keep: bool) -> bool {
+        let other = self.kept_for.filter(|other| *other != work);
+        invariant!(!keep || other.is_none(), "the files are kept for {other:?}, so no {work:?} begins");
+        self.kept_for = other.or(keep.then_some(work));
         !self.is_ingesting()
+    }
+
+    pub(crate) fn is_in_repair(&self) -> bool {
+        self.kept_for == Some(KeptFor::Repair)
     }
 
     pub(crate) fn is_ingesting(&self) -> bool {
@@ -224,7 +248,7 @@ impl Flusher {
 
     /// Retires the log that is beyond its retention, unless a backup is linking it.
     pub(crate) fn retire_log(&self, shard: &mut Shard, now_ms: u64) {
-        if !self.files_kept {
+        if self.kept_for != Some(KeptFor::Backup) {
             shard.log.retain(self.recovery_from, now_ms);
         }
     }
@@ -360,7 +384,7 @@ impl Flusher {
                 self.stage = Stage::Written(flush, files);
             }
             Stage::Written(mut flush, files)
-                if !self.files_kept && !self.is_in_repair && monotonic_ms >= self.next_check_ms =>
+                if self.kept_for.is_none() && monotonic_ms >= self.next_check_ms =>
             {
                 sometimes!(FlushWithCopiedFiles, !flush.copied.is_empty());
                 let needs_log = files.have_elements() || flush.upto < flush.written;
@@ -372,6 +396,7 @@ impl Flusher {
                 (self.stage, self.ingestions) = (Stage::Ingesting(flush), self.ingestions + 1);
                 context.jobs.maintenance(Background::Seal, shard.id, move || {
                     needed.into_iter().for_each(|(store, lsn)| store.note_needed_log(lsn.0));
+                    sometimes!(FlushBeingIngested);
                     let ingested = job.run();
                     if let (Some(files), Ok(Ingested::All { .. })) = (checked, &ingested) {
                         files.check_invariants();
@@ -389,6 +414,7 @@ impl Flusher {
         sometimes!(FlushWithOpenCommitRecord, commit_record_floor.is_some());
         sometimes!(FlushInLargeCommit, shard.data.applied_before.is_some());
         let written = shard.log.written();
+        assert_eq!(written, shard.log.written_or_pending(), "a memtable is frozen with only written records");
         let mostly_deletions = shard.data.is_mostly_deletions();
         let (upto, mut frozen) = shard.data.freeze(written.0);
         frozen.own_rows.commit_record_floor(commit_record_floor.unwrap_or_default().0);
@@ -429,6 +455,7 @@ impl Flusher {
     /// Begins the flush if space was found. If the reserve was used, it must be restored before any writes but
     /// deletions are accepted.
     pub fn space_checked(&mut self, shard: &mut Shard, space: SpaceFound, context: &Context) {
+        assert!(matches!(self.stage, Stage::CheckingSpace), "only one flush runs at a time");
         let begins = space != SpaceFound::Nowhere && self.wanted;
         self.stage = if begins { Stage::Beginning } else { Stage::Idle };
         self.note_space(shard, space == SpaceFound::Free, context);
@@ -533,7 +560,7 @@ impl Flusher {
         );
         assert!(flush.upto >= self.persisted, "a flush never covers less of the log than the one before");
         if flush.mostly_deletions {
-            // Otherwise scans would keep stepping over its tombstones.
+            // Otherwise scans would keep stepping over the tombstones of the flushed memtable.
             shard.data.forget_flushed();
         }
         self.persisted = flush.upto;

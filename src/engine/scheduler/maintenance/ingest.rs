@@ -131,7 +131,7 @@ impl Ingest {
         std::mem::take(&mut self.ready)
     }
 
-    /// RocksDB has taken or refused them.
+    /// RocksDB has ingested or refused the files from `hand_over`.
     pub fn handed_over(&mut self) {
         self.flushing_bytes = 0;
     }

@@ -1,7 +1,8 @@
 //! Compacts a shard's files when enough of their bytes are garbage, whatever was deleted and how.
 //!
-//! RocksDB finds garbage only in the files that it merges, which it does for new writes. So after writes, and after a start,
-//! the pool surveys the files (`store/survey.rs`). What the memtable has deleted counts too, and is flushed first.
+//! RocksDB finds garbage only in the files that it merges, which it does for new writes. So after writes, and after a
+//! start, the pool surveys the files (`store/survey.rs`). What the memtable has deleted counts too, and is flushed
+//! first.
 
 use super::flush::Flusher;
 use crate::scheduler::context::Context;
@@ -12,14 +13,14 @@ use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedPart, Surveyor};
 
-/// A family is compacted when one part in so many of it is garbage. Under load that rewrites at most four bytes for each that
-/// it frees. A shard that has long logged little between surveys can afford more. A mere lull does not count: files
-/// always have some garbage, and would be rewritten in each.
+/// A column family is compacted when 1/N of it is garbage. Under load that rewrites at most four bytes for each byte
+/// freed. A shard that has logged little for `QUIET_MIN_MS` can afford to compact for less garbage. A short lull does
+/// not count: files always have some garbage, and would be rewritten in every lull.
 const GARBAGE_PARTS: u64 = 5;
 const QUIET_GARBAGE_PARTS: u64 = 16;
 const QUIET_MIN_MS: u64 = 120_000;
 const QUIET_LOG_MAX_BYTES: u64 = 1 << 20;
-/// Less is not worth a flush.
+/// Less garbage than this is not worth a flush and a compaction.
 const GARBAGE_MIN_BYTES: u64 = 4 << 20;
 /// A few probes show whether there is garbage, and many show how much.
 const FEW_PROBES: u64 = 16;
@@ -29,7 +30,8 @@ const SURVEY_REST_FACTOR: u64 = 100;
 const REST_MIN_MS: u64 = 5_000;
 const REST_MAX_MS: u64 = 20_000;
 const COMPACTION_REST_FACTOR: u64 = 3;
-/// Without new writes, the files are compacted at most so many times in a row. The disk may be too full for it.
+/// Without new writes, the files are compacted at most this many times in a row: on a full disk, compactions may never
+/// free the garbage.
 const TRIES_MAX: u8 = 3;
 /// What a stored row has beside `Row::weight`.
 const ROW_HEAD_MAX_BYTES: usize = 80;
@@ -46,7 +48,8 @@ pub struct Reclaim {
     tries: u8,
     /// From when on the shard has been quiet for long enough.
     idle_from_ms: u64,
-    /// The last compaction has been for much garbage, of which more may have come meanwhile.
+    /// The last compaction was for much garbage. More may have arisen while it ran, so a quiet shard applies
+    /// `QUIET_GARBAGE_PARTS` without waiting for `idle_from_ms`.
     has_rest: bool,
     last: Finding,
 }
@@ -177,7 +180,7 @@ impl Reclaim {
             self.stage = Stage::Waiting(parts, if needs_flush { flusher.request() } else { 0 });
             (self.tries, self.has_rest) = (self.tries + 1, any_has_one_in(GARBAGE_PARTS));
         } else if !is_thorough && any_has_one_in(QUIET_GARBAGE_PARTS) {
-            // It is looked at again, until the shard has been quiet for long enough.
+            // Not settled: surveys go on until the shard has been quiet long enough to compact for so little garbage.
         } else if is_unchanged && !all().any(|probed| *probed == Probed::Pinned) {
             (self.last, self.has_rest) = (Finding::Settled, false);
         }

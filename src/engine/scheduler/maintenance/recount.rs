@@ -1,4 +1,5 @@
-//! Corrects a shard's numbers of keys on the pool: checks the guesses of `shard/key_counts.rs`, and counts the rows of slots.
+//! Corrects a shard's numbers of keys on the pool: checks the guesses of `shard/key_counts.rs`, and counts the rows of
+//! slots.
 //!
 //! One job runs at a time, so no error is corrected twice.
 
@@ -31,7 +32,7 @@ impl Recount {
     pub(super) fn advance(&mut self, shard: &mut Shard, context: &mut Context) {
         let (now_ms, data) = (context.clock.monotonic_ms(), &mut shard.data);
         if shard.is_relocating || now_ms < self.retry_ms {
-            // It would keep the files open.
+            // Drop the pending check, because its snapshot would keep the store's files open.
             data.key_counts.frozen = None;
             return;
         }

@@ -28,14 +28,14 @@ impl Space {
         self.erasing
     }
 
-    /// Whether the files may have data of no slot: that of emptied ones, or of copies that are not complete. Its elements
-    /// look like garbage, but a compaction for them would be wasted.
+    /// Whether the files may have data of no slot: that of emptied ones, or of copies that are not complete. Its
+    /// elements look like garbage, but a compaction for them would be wasted.
     pub(super) fn has_unused(&self, shard: &Shard) -> bool {
         let slots = &shard.data.slots;
         self.erasing || !self.erasable.is_empty() || !self.unused.is_empty() || !slots.reserved().is_empty()
     }
 
-    /// Files say that no slot uses these generations.
+    /// Notes generations that no slot uses, even in the flushed slot table, so that no crash can bring them back.
     pub fn note_unused(&mut self, generations: Vec<Generation>, context: &mut Context) {
         if !generations.is_empty() {
             self.unused.push((context.readers.until_now(), generations));
@@ -89,7 +89,7 @@ impl Space {
             }
             Err(error) => {
                 tracing::error!(shard = shard.id.0, %error, "erasing flushed data failed");
-                // It is tried again after the next flush.
+                // The generations become garbage again, so that erasing is retried after the next flush.
                 generations.into_iter().for_each(|of| shard.data.slots.add_garbage(of));
             }
         }

@@ -1,8 +1,5 @@
-//! Throttles writes before RocksDB would refuse them.
-//!
-//! While RocksDB's backlog is above a threshold, the admitted rate is proportional to the remaining headroom. The rate
-//! does not keep falling over time: the backlog shrinks only when a compaction ends, and until then clients would get
-//! hardly anything done.
+//! Limits the number of writes in proportion to the remaining headroom. haypile itself uses `pacer.rs`; this stays for
+//! programs that use the library.
 
 /// Backlog from which writes are slowed; at 1 RocksDB refuses them.
 const SLOW_FROM: f64 = 0.5;

@@ -104,7 +104,7 @@ pub enum Step {
     AwaitCopies { gather: MultiShardId, shard: ShardId, is_urgent: bool },
     /// Refuses the commands that wait for the exclusive latch on this key. Not answered.
     TurnAway { key: (TableId, Bytes), error: ClientError },
-    /// Keeps only the latches on these keys, of an exclusive one on more. Not answered.
+    /// Shrinks the transaction's exclusive latch to `keys`, and releases its other keys. Not answered.
     Narrow { gather: MultiShardId, shard: ShardId, keys: Vec<(TableId, Bytes)> },
     /// Releases the latches. Not answered.
     Release { gather: MultiShardId, shard: ShardId },

@@ -34,7 +34,7 @@ pub struct ShardBatch {
 }
 
 impl ShardBatch {
-    /// It is more than one turn may commit.
+    /// Whether the batch is more than one turn may commit.
     pub fn is_large(&self) -> bool {
         self.operations > Knob::CommitOps.lower(COMMIT_OPS_MAX)
             || self.body.len() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
@@ -104,8 +104,8 @@ pub struct LinkId {
 }
 
 /// From the replication thread to the owner of a shard. The requests for one shard are done in order, `HoldLog`,
-/// `BeginSegment`, `RetireSegment`, `KeepFiles`, `Relocate`, `Repair`, `Commit` and `Numbers` excepted, which take effect
-/// at once.
+/// `BeginSegment`, `RetireSegment`, `KeepFiles`, `Relocate`, `Repair`, `Pause`, `Commit` and `Numbers` excepted, which
+/// take effect at once.
 pub enum Replicate {
     /// Asks for the positions of the shard's slots: answered by `State`.
     State,
@@ -153,8 +153,8 @@ pub enum Replicate {
     },
     /// The current log segment is damaged: later records must go to a new one, and earlier ones must be flushed.
     BeginSegment,
-    /// To all shards: the segment of `shard` that begins with `first` is damaged. They flush, so that recovery needs none
-    /// of its records, and then it is retired.
+    /// To all shards: the segment of `shard` that begins with `first` is damaged. They flush, so that recovery needs
+    /// none of its records, and then it is retired.
     RetireSegment {
         shard: ShardId,
         first: u64,
@@ -173,6 +173,8 @@ pub enum Replicate {
     },
     Relocate(Relocate),
     Repair(Repair),
+    /// Stops or resumes the commits of clients, expiry and eviction. Answered by `Paused`, before any goes on.
+    Pause(bool),
 }
 
 /// The requests about damage in a shard's files.
@@ -181,7 +183,7 @@ pub enum Repair {
     Look,
     /// Stops giving RocksDB new files. Must be repeated until it is answered by `Store`.
     Hold,
-    /// Ends that. Answered by `Store`.
+    /// Ends `Hold`. Answered by `Store`.
     Release,
     /// Asks for a flush. Answered by `Store`.
     Flush,
@@ -202,7 +204,7 @@ pub struct StoreState {
     pub is_partly_flushed: bool,
     /// The slots that have lost ranges.
     pub damaged: Vec<(TableId, Slot, Generation)>,
-    /// Those of all slots, and of the copies that are arriving.
+    /// The generations of all slots, and of the slots that are being copied here.
     pub generations: Vec<Generation>,
     /// How often tables were swapped.
     pub swaps: u64,
@@ -212,7 +214,7 @@ pub struct StoreState {
 pub enum Relocate {
     /// Answered by `ShardFiles`.
     Files,
-    /// Stops flushes. Answered by `ShardFiles`, and must be repeated until they are there.
+    /// Stops flushes. Must be repeated until the answer, `ShardFiles`, contains the files.
     HoldFiles,
     /// Stops writes. Answered like `HoldFiles`.
     HoldLog,
@@ -268,9 +270,17 @@ pub enum Replicated {
     Files(Option<LiveFiles>),
     /// None: the files that are to be held still change.
     ShardFiles(Option<Box<(LiveFiles, LogFiles)>>),
-    /// The store from before.
+    /// The store that the shard has used until the switch.
     Switched(Closing),
     Store(Box<StoreState>),
+    Paused(Box<PausedShard>),
+}
+
+pub struct PausedShard {
+    pub positions: Vec<SlotPosition>,
+    pub numbers: TransactionNumbers,
+    /// A write batch or a large commit of a client has begun, and has no position yet.
+    pub is_logging: bool,
 }
 
 /// A snapshot of a shard for the replication thread, which copies its slots.

@@ -7,7 +7,10 @@ use crate::routing::placement::Run;
 use crate::routing::topology::SlotMap;
 use crate::shard::call::ClientId;
 use bytes::Bytes;
+use haypile_base::config::{Consistency, shared};
 use haypile_base::error::ClientError;
+use haypile_base::metrics::ranking::Rankings;
+use haypile_base::metrics::recording::Recording;
 use haypile_base::metrics::slow::CommandLog;
 use haypile_base::resp::glob;
 use haypile_base::resp::reply::Reply;
@@ -36,7 +39,7 @@ pub enum CoreRequest {
         map: SlotMap,
         pattern: Bytes,
         limit_bytes: usize,
-        /// The search ends when this is gone.
+        /// The search is abandoned once the client has disconnected, which drops the last strong reference.
         client: Weak<()>,
     },
     /// All keys of a slot with this tag, and with the tags of the next keys, as many as fit a response.
@@ -114,6 +117,10 @@ pub enum CoreRequest {
     Configure,
     /// The first core changes the newest configuration, as CONFIG SET does. It responds with a reply if that fails.
     SetParameters(Parameters),
+    /// Like `SetParameters`, for all the parameters that the cluster sets.
+    TakeParameters(shared::Values),
+    /// Like `SetParameters`, for the number of copies and the consistency of the cluster's first table.
+    TakeFirstTable(u16, Consistency),
     Stats,
     /// Like `Stats`, with the calls and times of each command and the core's times.
     Report,
@@ -122,7 +129,7 @@ pub enum CoreRequest {
         count: usize,
     },
     ResetSlow,
-    /// As these two, for any log of COMMANDLOG.
+    /// Like `Slow`, for any log of COMMANDLOG.
     CommandLog {
         log: CommandLog,
         count: usize,
@@ -140,8 +147,10 @@ pub enum CoreRequest {
     },
     /// CLIENT TRACKING REDIRECT: finds the client that is to receive another client's invalidations.
     FindToTell(u64),
-    /// MONITOR: sends this connection every command from now on.
+    /// MONITOR: every command is reported to this client from now on. The request for WATCH is `WatchKeys`.
     Watch(ClientId),
+    /// Takes part in a recording of hot keys until it ends.
+    Record(Arc<Recording>),
     /// WATCH: notes from now on when these keys change. `moves`: they are on their way to another node.
     WatchKeys {
         client: u64,
@@ -151,8 +160,8 @@ pub enum CoreRequest {
     },
     /// This node is about to serve these slots: latches the keys of their prepare records.
     RecoverTransactions(Arc<TableSlots>),
-    /// The distributed transaction with this id must not commit from now on. The response is `Failed` if its decision is
-    /// being written.
+    /// The distributed transaction with this id must not commit from now on. The response is `Failed` if its decision
+    /// is being written.
     AbortTransaction(u64),
     /// The session watches nothing any more.
     StopWatchingKeys(u64),
@@ -248,7 +257,7 @@ pub enum ReplicationRequest {
         force: bool,
     },
     FollowNobody,
-    /// The same, even if a full sync has not ended.
+    /// Makes this node a primary like `FollowNobody`, even if a full sync has not ended.
     FollowNobodyByForce,
     Slots(SlotsRequest),
     Codis {
@@ -287,16 +296,25 @@ pub enum ReplicationRequest {
     Cluster(Bytes),
     /// A request of another node, or of a tool, to the cluster's registry.
     Registry(Bytes),
+    /// A request about the cluster's backups, and its payload.
+    Backup(Box<[Bytes; 2]>),
     /// The arguments of HAYPILE-DAMAGE.
     Damage(Vec<Bytes>),
+    /// HAYPILE-TOP. Answered with `Rankings`.
+    TopOfNode {
+        duration_ms: u64,
+    },
+    TopOfCluster {
+        duration_ms: u64,
+    },
     /// A request about the functions, scripts and users that the nodes of a cluster share.
     Shared(SharedRequest),
     /// SAVE and BGSAVE: makes a backup. `wait`: answered when it is made, else when it has begun.
     Save {
         wait: bool,
     },
-    /// The session is to wait no longer: it has ended, or CLIENT UNBLOCK was sent. It is answered as after a timeout, or
-    /// with the error.
+    /// The session is to wait no longer: it has ended, or CLIENT UNBLOCK was sent. It is answered as after a timeout,
+    /// or with the error.
     StopWaiting {
         client: u64,
         error: Option<ClientError>,
@@ -370,7 +388,7 @@ pub enum SlotsRequest {
         table: TableId,
         slots: Bytes,
     },
-    /// `client` is the session that waits for it.
+    /// The digest of the `Snapshot` with this number. `client` is the session that waits for the digest.
     DigestOf {
         number: u64,
         client: u64,
@@ -398,7 +416,7 @@ pub enum CodisRequest {
         slots: Vec<Slot>,
         numbers_only: bool,
     },
-    /// Answered as the move that is under way, when it has ended.
+    /// Waits for the move that is under way, and gets the same reply as that move.
     Fence,
     Cancel,
     Status,
@@ -471,9 +489,9 @@ pub enum ClientCondition {
     LibName(Bytes),
     LibVersion(Bytes),
     Table(u32),
-    /// At least so many.
+    /// The client has been idle for at least this long.
     IdleSeconds(u64),
-    /// It has all of these letters.
+    /// The client has all of these flags, as CLIENT LIST spells them.
     Flags(Bytes),
     Capabilities(Bytes),
 }
@@ -572,6 +590,7 @@ pub enum CoreResponse {
     Events(Box<haypile_base::metrics::latency::Events>),
     /// The newest first.
     Slow(Vec<haypile_base::metrics::slow::SlowEntry>),
+    Rankings(Box<Rankings>),
     LogEnds(Vec<LogEnd>),
     TableRates(Vec<(TableId, TableRates)>),
     /// `quiet`: no write of a client of this core is under way.

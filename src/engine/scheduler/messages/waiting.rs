@@ -14,11 +14,12 @@ pub enum Waiting {
         shard: ShardId,
         news: BlockedUpdate,
     },
-    /// From there: it is registered.
+    /// From the keys' owner: the blocked command is registered.
     Known {
         conn: u64,
     },
-    /// From there: one of its keys was written, so it runs again. `number` counts the wake-ups of the shard.
+    /// From the keys' owner: a key was written, so the blocked command runs again. `number` counts the wake-ups of the
+    /// shard.
     Wake {
         conn: u64,
         shard: ShardId,
@@ -41,14 +42,14 @@ pub enum Waiting {
 /// What has become of a blocked command.
 #[derive(Clone)]
 pub enum BlockedUpdate {
-    /// Wake it when these keys get such a value. Answered by `Known`.
+    /// The command is to be woken when one of the keys gets the awaited kind of value. Answered by `Known`.
     Blocked(Awaited, Vec<Key>),
-    /// It has found nothing after the wake-up with this number, and keeps its position in the queue.
+    /// The command has found nothing after the wake-up with this number, and keeps its position in the queue.
     FoundNothing(u64),
-    /// It was woken, and may not run for now.
+    /// The command was woken, but may not run for now.
     Postponed,
-    /// It has what it waited for, and is answered later.
+    /// The command has what it waited for, and is answered later.
     Served,
-    /// It is answered, or its client gone.
+    /// The command is answered, or its client has disconnected.
     Ended,
 }

@@ -5,6 +5,7 @@ use crate::shard::flush_space::FlushSpace;
 use crate::shard::hot::Hot;
 use crate::shard::resident_limit::ResidentLimit;
 use crate::shard::slot_table::SlotTable;
+use haypile_base::invariant;
 use haypile_base::limits::MemoryBudget;
 use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
@@ -55,7 +56,7 @@ pub(super) fn write_replayed(
         }
         WriteError::Fault(_) => Err(error),
     })?;
-    // It would keep the instance from before a repair open.
+    // If the store is repaired below, the job would keep the old RocksDB instance open.
     drop(job);
     Repairs::of(&data.store).note_needed_log(position);
     let name_tables = loop {
@@ -83,6 +84,10 @@ pub(super) fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
         found => found?,
     };
     for generation in found {
+        invariant!(
+            generation < data.slots.next_generation(),
+            "no slot will get {generation:?}, which has data"
+        );
         if !used.contains(&generation) && !known.contains(&generation) {
             data.slots.add_garbage(generation);
         }

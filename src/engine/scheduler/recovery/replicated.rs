@@ -21,7 +21,7 @@ pub(super) fn complete_share(
         let is_next = |touch: &Touch| shard.data.slots.get(touch.table, touch.slot).next_index == touch.index;
         if touches.iter().all(is_next) {
             if !std::mem::replace(&mut has_begun, true) {
-                // The log may have it already. A second one does no harm.
+                // The log may already have the participant record that opens the share. A duplicate does no harm.
                 shard.log_bound_of_share(commit, number - 1, now_ms);
             }
             shard.join_replicated(&touches, &body, now_ms)?;

@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 /// Which of the records that can be read stay.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// For a node that gets the rest from other copies.
+    /// Only the records before the first damage. For a node that gets the rest from other copies.
     BeforeDamage,
-    /// Also later ones, of slots that lack none.
+    /// Also the records after the damage, in slots that have lost none.
     IntactSlots,
 }
 
@@ -26,7 +26,7 @@ pub enum Keep {
 #[derive(Default)]
 pub struct Outcome {
     pub kept: u64,
-    /// They can be read, but build on what cannot.
+    /// Records that are readable, but are dropped because they follow unreadable ones.
     pub dropped: u64,
     /// In how many places records cannot be read.
     pub gaps: u64,
@@ -67,8 +67,8 @@ struct Sieve {
     positions: FxHashMap<(TableId, Slot), (u64, u64)>,
     /// The slots that take no more records.
     ended: FxHashSet<(TableId, Slot)>,
-    /// The slots whose indexes show that a record is missing. No other slot lacks one if they are as many as the touches
-    /// of the missing records.
+    /// The slots whose indexes show that a record is missing. No other slot lacks one if they are as many as the
+    /// touches of the missing records.
     with_gap: TableSlots,
     lost_touches: Option<usize>,
 }

@@ -30,7 +30,7 @@ pub fn answer_all(replication: &mut ShardReplication, local: &LocalShard, contex
             Replicate::State => {
                 Replicated::State { positions: shard.data.slots.positions().map(position).collect(), upto }
             }
-            // They could not be removed. The next start does that.
+            // Hidden slots are not reported, because a failed shard could not remove them. The next start does that.
             Replicate::Hidden => Replicated::State { positions: Vec::new(), upto },
             Replicate::BeginTerm => Replicated::TermBegun(shard.log.term()),
             Replicate::Lend { .. } | Replicate::LendFiled { .. } => {

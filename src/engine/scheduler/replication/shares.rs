@@ -1,15 +1,15 @@
 //! A shard's part in a transaction of which all records come from this node's primary.
 //!
 //! The records keep their positions, so they are logged as they are, between two empty participant records. The commit
-//! record before them has a copy of them all, from which recovery logs those that a crash has kept from their shard.
+//! record before them has the copies from which recovery logs those that a crash has kept from their shard.
 
 use super::failed::NO_SPACE;
 use super::{ShardReplication, answer, continues, may_append, message};
 use crate::scheduler::context::Context;
 use crate::scheduler::local::{LocalShard, OpenShare};
-use crate::scheduler::messages::replication::TransactionNumbers;
 use crate::scheduler::messages::{LinkId, Replicate, Replicated};
 use crate::scheduler::multi_shard_commits;
+use crate::shard::state::WriteKind;
 use haypile_base::limits::COMMIT_CAPACITY_BYTES;
 
 impl ShardReplication {
@@ -31,7 +31,8 @@ impl ShardReplication {
             local.upkeep.log.reserve(shard, context);
             return Some(Replicate::Prepare { bytes });
         }
-        // Without this request nothing may be missing, and then no job would find that the log is not full.
+        // The log may have been marked full only for the capacity requested above. If it now lacks no spare segment, no
+        // job will run that would clear the mark.
         if !shard.log.lacks_spares() && !shard.log.is_held_up() {
             shard.set_log_full(false);
         }
@@ -56,7 +57,7 @@ impl ShardReplication {
         let mut moved = false;
         while *budget > 0
             && local.large_commits.is_empty()
-            && let Some(mut open) = local.open_share.take_if(|_| local.shard.takes_committed())
+            && let Some(mut open) = local.open_share.take_if(|_| local.shard.may_write(WriteKind::Share))
         {
             moved = true;
             let Some(batch) = open.share.batches.pop_front().filter(|_| open.refused.is_none()) else {
@@ -70,16 +71,6 @@ impl ShardReplication {
             local.open_share = Some(open);
         }
         moved
-    }
-
-    pub(super) fn answer_numbers(from: LinkId, local: &LocalShard, context: &mut Context) {
-        let numbers = TransactionNumbers {
-            made: local.upkeep.wholes.made().to_vec(),
-            logged: local.shard.data.parts_applied.clone(),
-            upto: local.shard.log.written_or_pending(),
-            started_at: local.started_at,
-        };
-        answer(local.shard.id, from, Replicated::Numbers(numbers), context);
     }
 }
 

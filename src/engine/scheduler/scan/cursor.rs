@@ -53,7 +53,7 @@ type Key = (TableId, Slot, u32);
 pub struct Tokens {
     /// Each with the number of its latest use.
     names: FxHashMap<Key, (Bytes, u64)>,
-    /// Uses, oldest first. A name is forgotten with its latest.
+    /// Uses, oldest first. A name is forgotten when its latest use leaves this queue.
     uses: VecDeque<(Key, u64)>,
     next_use: u64,
     /// The length of all names.
@@ -68,7 +68,8 @@ impl Tokens {
         self.next_use += 1;
         if let Some((name, used)) = self.names.get_mut(&key) {
             if *name != last {
-                // Two names with one hash: this scan goes on without it.
+                // Another name has the same hash, so this one cannot be remembered. Read the slot in hash order
+                // instead.
                 return Position::Hashes(0);
             }
             *used = self.next_use;

@@ -4,14 +4,17 @@ use super::lazy_expiry;
 use crate::scheduler::consistency::{LogWait, is_async_call};
 use crate::scheduler::context::Context;
 use crate::scheduler::local::LocalShard;
+use crate::scheduler::maintenance::pacer;
 use crate::shard::call::{Call, ClientId};
 use crate::shard::latch::LatchTarget;
 use crate::shard::ready_keys::Obstacle;
-use crate::shard::state::{Halted, Ran, Shard};
+use crate::shard::state::{Admission, Halted, Ran, Room, Shard, WriteKind};
 use haypile_base::buggify;
+use haypile_base::clock::Moment;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::knobs::Knob;
-use haypile_base::limits;
+use haypile_base::limits::{self, pacing::SMALL_REQUEST_BYTES};
+use haypile_base::metrics::slow::Cause;
 use haypile_base::resp::reply::Reply;
 use haypile_base::sometimes;
 use haypile_commands::command::flag;
@@ -37,24 +40,55 @@ pub(super) enum Attempt {
     LacksMemory,
 }
 
-/// Runs a command in the turn, if nothing is in its way. `yields`: its client, if blocked clients go first.
+impl Attempt {
+    pub fn cause(&self) -> Cause {
+        match self {
+            Attempt::Done(..) => unreachable!("a finished command does not wait"),
+            Attempt::Stalled => Cause::WriteStall,
+            Attempt::Latched | Attempt::Awaited(_) => Cause::Keys,
+            Attempt::Cold(_) => Cause::Disk,
+            Attempt::TooLong => Cause::LongCommand,
+            Attempt::Postponed | Attempt::LacksMemory => Cause::Replies,
+        }
+    }
+}
+
+/// The client of a command.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    pub client: ClientId,
+    /// Clients that are blocked on the command's keys go first.
+    pub yields: bool,
+}
+
+impl Sender {
+    pub fn new(client: ClientId) -> Sender {
+        Sender { client, yields: true }
+    }
+}
+
+/// Runs a command in the turn, if nothing is in its way.
 pub(super) fn attempt(
     call: &Call<'_>,
-    yields: Option<ClientId>,
+    sender: Sender,
     latched: bool,
     fetched: Option<&FetchedValue>,
     local: &mut LocalShard,
     context: &mut Context,
 ) -> Attempt {
-    let attempt = attempt_next(call, yields, latched, fetched, local, context);
+    let began = context.recorders.core.is_on().then(Moment::now);
+    let attempt = attempt_next(call, sender, latched, fetched, local, context);
     local.shard.end_batch();
+    if let Some(began) = began {
+        context.recorders.note_run(call, began.elapsed(), &mut local.shard, context.hash_of(call.table));
+    }
     attempt
 }
 
 /// Like `attempt`, but may leave a write batch open.
 pub(super) fn attempt_next(
     call: &Call<'_>,
-    yields: Option<ClientId>,
+    sender: Sender,
     latched: bool,
     fetched: Option<&FetchedValue>,
     local: &mut LocalShard,
@@ -63,17 +97,11 @@ pub(super) fn attempt_next(
     if local.shard.has_failed() {
         return Attempt::Done(ClientError::DISK_FAILED.into(), LogWait::NONE);
     }
-    if let Some(obstacle) = obstacle(&local.shard, call, yields) {
+    if let Some(obstacle) = obstacle(&local.shard, call, sender) {
         return Attempt::Awaited(Box::new(obstacle));
     }
     let write = call.writes();
-    // On a full disk a command runs all the same, since it may write nothing, like SORT. What it writes is refused.
-    let deletes = !call.command.spec.has(flag::DENYOOM);
-    let refused = write && local.shard.accepted_writes().refuses(deletes);
-    if write
-        && !refused
-        && (!local.shard.admits(deletes) || local.shard.holds_back(call) || !local.upkeep.admits())
-    {
+    if write && !may_run(call, sender.client, latched, local) {
         sometimes!(WriteStalled);
         return Attempt::Stalled;
     }
@@ -87,7 +115,7 @@ pub(super) fn attempt_next(
         lazy_expiry::delete_expired(call, &mut local.shard, context);
     }
     let scope = context.scope_of(call, Knob::StepsPerTurn.lower(limits::STEPS_PER_TURN_MAX));
-    match local.shard.run(call, scope, &mut context.stats, fetched) {
+    match local.charging(sender.client, |local| local.shard.run(call, scope, &mut context.stats, fetched)) {
         Ok(Ran { reply, .. })
             if context.clients_lack_memory
                 && !write
@@ -113,6 +141,28 @@ pub(super) fn attempt_next(
     }
 }
 
+#[inline]
+fn may_run(call: &Call<'_>, client: ClientId, latched: bool, local: &mut LocalShard) -> bool {
+    let (shard, pacer) = (&local.shard, &mut local.upkeep.pacer);
+    let admission = shard.admission(WriteKind::Command { deletes: !call.command.spec.has(flag::DENYOOM) });
+    if admission == Admission::Refuse {
+        // The command may write nothing, like SORT. `Shard::run` refuses what it does write.
+        return true;
+    }
+    let is_overdue = || call.key_names().iter().any(|key| local.overdue_keys.contains(key));
+    if shard.holds_back(call) || !local.overdue_keys.is_empty() && !latched && is_overdue() {
+        return false;
+    }
+    if admission == Admission::Accept {
+        // Others wait for a command with latches, and for the room that deletions make.
+        return !pacer.is_on() || latched || shard.room == Room::Awaited || pacer.admits(client);
+    }
+    shard.may_write(WriteKind::FromReserve)
+        && call.args.len() < SMALL_REQUEST_BYTES
+        && call.bytes() < SMALL_REQUEST_BYTES
+        && pacer.admits_to_reserve(client, pacer::reserve_bytes(shard))
+}
+
 /// The reply to a command whose data could not be read.
 pub(super) fn failed(call: &Call<'_>, stop: Stop) -> Reply {
     let why = match stop {
@@ -124,13 +174,17 @@ pub(super) fn failed(call: &Call<'_>, stop: Stop) -> Reply {
 
 /// The blocked clients that must be served before this command. While no key is ready, this costs one check.
 #[inline]
-pub(super) fn obstacle(shard: &Shard, call: &Call<'_>, yields: Option<ClientId>) -> Option<Obstacle> {
-    if shard.data.waiters.ready.is_empty() { None } else { obstacle_at_ready_keys(shard, call, yields) }
+pub(super) fn obstacle(shard: &Shard, call: &Call<'_>, sender: Sender) -> Option<Obstacle> {
+    if shard.data.waiters.ready.is_empty() || !sender.yields {
+        None
+    } else {
+        obstacle_at_ready_keys(shard, call, sender.client)
+    }
 }
 
 #[cold]
-fn obstacle_at_ready_keys(shard: &Shard, call: &Call<'_>, yields: Option<ClientId>) -> Option<Obstacle> {
-    let (waiters, client) = (&shard.data.waiters, yields?);
+fn obstacle_at_ready_keys(shard: &Shard, call: &Call<'_>, client: ClientId) -> Option<Obstacle> {
+    let waiters = &shard.data.waiters;
     let keys = call.command.spec.keys.of(&call.args).ok()?;
     keys.iter().find(|key| waiters.awaits(call.args.get(key.arg)))?;
     // The next command of a client that has been served may come before it is removed.

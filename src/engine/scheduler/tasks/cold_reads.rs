@@ -5,9 +5,9 @@ use haypile_io::runtime::disk_ring::Read;
 use haypile_storage::store::{Block, ColdRead, FetchedValue, StoreError};
 use std::time::{Duration, Instant};
 
-/// A read that takes longer has waited for the device. Then each read is a job of its own, so that the device has many at
-/// once. Quicker ones come from the kernel's page cache: waking a thread for each, and the core for each result, would
-/// cost more than the reads.
+/// A read that takes longer has waited for the device. Then each read is a job of its own, so that the device has many
+/// at once. Quicker ones come from the kernel's page cache: waking a thread for each, and the core for each result,
+/// would cost more than the reads.
 const QUICK_NS: u64 = 30_000;
 /// Quick reads that are one job.
 const TOGETHER: usize = 8;
@@ -52,7 +52,7 @@ impl Read for TaskRead {
 /// The reads of one core that its disk ring does not take.
 #[derive(Default)]
 pub struct ColdReads {
-    /// Those of this turn.
+    /// The reads of this turn, until `take_jobs` makes jobs of them.
     waiting: Vec<TaskRead>,
     /// What a read takes: a moving average, nanoseconds.
     average_ns: u64,

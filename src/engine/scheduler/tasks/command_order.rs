@@ -42,6 +42,11 @@ impl CommandOrder {
         waiting.is_some_and(|waiting| !waiting.queue.is_empty() || waiting.holds_back(write))
     }
 
+    /// The numbers of reads and of writes that hold back each connection.
+    pub(super) fn begun(&self) -> FxHashMap<ClientId, [u32; 2]> {
+        self.clients.iter().map(|(client, waiting)| (*client, [waiting.reads, waiting.writes])).collect()
+    }
+
     pub fn any_queued(&self, matches: impl Fn(&OwnedCall) -> bool) -> bool {
         self.clients.values().any(|waiting| waiting.queue.iter().any(|(_, call)| matches(call)))
     }

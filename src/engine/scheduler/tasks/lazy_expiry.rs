@@ -6,7 +6,7 @@ use crate::scheduler::consistency;
 use crate::scheduler::context::Context;
 use crate::shard::call::Call;
 use crate::shard::changed_keys::CurrentWriter;
-use crate::shard::state::{Ran, Shard};
+use crate::shard::state::{Ran, Shard, WriteKind};
 use haypile_base::limits;
 use haypile_commands::command::hash_expire::DROP_EXPIRED;
 use haypile_commands::command::{Group, flag};
@@ -17,7 +17,10 @@ use haypile_storage::store::tx::{Change, Effect};
 #[cold]
 pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context) {
     shard.end_batch();
-    if context.published.is_replica() || context.paused_writes || context.keeps_expired || !shard.admits(true)
+    if context.published.is_replica()
+        || context.paused_writes
+        || context.keeps_expired
+        || !shard.may_write(WriteKind::DELETION)
     {
         return;
     }

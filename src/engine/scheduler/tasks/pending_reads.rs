@@ -1,5 +1,5 @@
-//! The cold reads that tasks, multi-shard transactions and expiry wait for. All that one of them has missed is read at the same
-//! time, and handed back together.
+//! The cold reads that tasks, multi-shard transactions and expiry wait for. All that one of them has missed is read at
+//! the same time, and handed back together.
 
 use super::cold_reads::{ColdReadResult, ColdReads, TaskRead};
 use crate::scheduler::context::Context;

@@ -1,5 +1,5 @@
-//! A command on one shard that runs on the pool, over a snapshot: it is too long for a turn, or has missed in memory
-//! twice.
+//! A command on one shard that runs on the pool, over a snapshot: it is too long for a turn, or still misses data after
+//! `COLD_ROUNDS_MAX` rounds of cold reads.
 //!
 //! It owns what it needs: a reader, a copy of the generations, the command's bytes.
 
@@ -10,6 +10,7 @@ use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::limits;
+use haypile_base::metrics::recording::Meter;
 use haypile_base::resp::reply::Reply;
 use haypile_base::resp::stream::long_reply;
 use haypile_base::slot::TableId;
@@ -34,8 +35,9 @@ pub struct PoolRun {
     scope: Scope,
     reader: Reader,
     slots: SlotSnapshot,
-    /// The reply may be sent while it is made. It counts until it is complete.
+    /// Some if the reply may be sent while it is being made. The guard is held until the reply is complete.
     long_reply: Option<ReaderGuard>,
+    meter: Meter,
 }
 
 impl PoolRun {
@@ -50,7 +52,11 @@ impl PoolRun {
             let keys: Vec<_> = borrowed.key_names().into_iter().map(placed).collect();
             reader_of(&shard.data, &slots, &keys)
         };
-        PoolRun { reader, slots, call, scope, long_reply }
+        PoolRun { reader, slots, call, scope, long_reply, meter: Meter::default() }
+    }
+
+    pub(super) fn metered(self, meter: Meter) -> PoolRun {
+        PoolRun { meter, ..self }
     }
 
     pub fn run(mut self) -> Outcome {
@@ -115,7 +121,9 @@ impl PoolRun {
         changes: &mut OwnChanges,
     ) -> Executed {
         let mut source = SnapshotSource { view, places: &self.slots };
-        call.command.execute_into(Some(sink), changes, &mut source, self.scope, &call.call().args)
+        self.meter.run(|| {
+            call.command.execute_into(Some(sink), changes, &mut source, self.scope, &call.call().args)
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::scheduler::context::Context;
 use crate::scheduler::window::Window;
 use crate::shard::call::ClientId;
 use haypile_base::slot::CoreId;
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 
 /// What a read from disk is taken to bring, and how many may always be under way.
@@ -21,13 +21,47 @@ pub struct Postponed {
     /// The replies that each core has not taken yet, and their sum.
     untaken: Vec<usize>,
     untaken_bytes: usize,
-    short: VecDeque<usize>,
+    /// Tasks that hold what they have read so far.
+    begun: Vec<usize>,
+    short: RoundRobin,
     /// Reads with a long reply that wait for clients to read theirs, with the time since which they do.
     for_memory: VecDeque<(usize, u64)>,
     /// Long commands on their way to the pool.
     pub(super) long: Window<usize>,
     /// Clients that have disconnected while something was postponed.
     gone: FxHashSet<ClientId>,
+}
+
+/// A queue in which clients take turns, so that one command does not wait for all of a long pipeline.
+#[derive(Default)]
+struct RoundRobin {
+    turns: VecDeque<ClientId>,
+    /// No queue is empty.
+    queues: FxHashMap<ClientId, VecDeque<usize>>,
+    count: usize,
+}
+
+impl RoundRobin {
+    fn push(&mut self, client: ClientId, id: usize) {
+        let queue = self.queues.entry(client).or_default();
+        if queue.is_empty() {
+            self.turns.push_back(client);
+        }
+        queue.push_back(id);
+        self.count += 1;
+    }
+
+    fn pop(&mut self) -> Option<usize> {
+        let client = self.turns.pop_front()?;
+        let queue = self.queues.get_mut(&client).expect("only clients with tasks take turns");
+        let id = queue.pop_front();
+        match queue.is_empty() {
+            true => drop(self.queues.remove(&client)),
+            false => self.turns.push_back(client),
+        }
+        self.count -= 1;
+        id
+    }
 }
 
 impl Default for Postponed {
@@ -39,8 +73,17 @@ impl Default for Postponed {
 impl Postponed {
     /// Replies of up to twice `max_bytes` may be on their way.
     pub fn new(max_bytes: usize) -> Postponed {
-        let (untaken, untaken_bytes, short, for_memory, gone) = Default::default();
-        Postponed { max_bytes, untaken, untaken_bytes, short, for_memory, long: Window::new(max_bytes), gone }
+        let (untaken, untaken_bytes, begun, short, for_memory, gone) = Default::default();
+        Postponed {
+            max_bytes,
+            untaken,
+            untaken_bytes,
+            begun,
+            short,
+            for_memory,
+            long: Window::new(max_bytes),
+            gone,
+        }
     }
 
     pub fn max_bytes(&self) -> usize {
@@ -48,7 +91,7 @@ impl Postponed {
     }
 
     pub fn count(&self) -> usize {
-        self.short.len() + self.for_memory.len() + self.long.waiting()
+        self.begun.len() + self.short.count + self.for_memory.len() + self.long.waiting()
     }
 
     #[inline]
@@ -75,7 +118,8 @@ impl Postponed {
         }
     }
 
-    /// Whether no more replies may be made. Postponed commands stop at half of that, which leaves room for new clients.
+    /// Whether no more replies may be made. Postponed commands already stop at `max_bytes`, half of this limit, which
+    /// leaves room for new clients.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.untaken_bytes >= 2 * self.max_bytes
@@ -87,8 +131,8 @@ impl Postponed {
     }
 
     /// `has_begun`: the task holds what it has read so far, so it must end before others begin.
-    pub(super) fn push(&mut self, id: usize, has_begun: bool) {
-        if has_begun { self.short.push_front(id) } else { self.short.push_back(id) }
+    pub(super) fn push(&mut self, id: usize, client: ClientId, has_begun: bool) {
+        if has_begun { self.begun.push(id) } else { self.short.push(client, id) }
     }
 
     pub(super) fn push_for_memory(&mut self, id: usize, now_ms: u64) {
@@ -103,16 +147,18 @@ impl Postponed {
         }
         let is_due =
             |(_, since_ms): &(usize, u64)| context.clock.monotonic_ms() >= *since_ms + context.memory_wait_ms;
-        self.short.pop_front().or_else(|| {
+        self.begun.pop().or_else(|| self.short.pop()).or_else(|| {
             self.for_memory.front().filter(|first| is_due(first))?;
             self.for_memory.pop_front().map(|(id, _)| id)
         })
     }
 
-    /// Whether tasks may be waiting only for cores to take replies. These do not wake this one when they have.
+    /// Whether tasks may be waiting only for other cores to take their replies. This core must then poll, because a
+    /// core that takes replies does not wake their sender.
     pub(super) fn awaits_cores(&self, reads: usize) -> bool {
         self.count() > 0
-            && (self.untaken_bytes >= self.max_bytes || !self.short.is_empty() && self.may_read(reads))
+            && (self.untaken_bytes >= self.max_bytes
+                || self.begun.len() + self.short.count > 0 && self.may_read(reads))
     }
 
     /// The postponed reads of this client need not run any more.

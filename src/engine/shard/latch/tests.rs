@@ -233,6 +233,7 @@ fn requests_are_granted_as_soon_as_the_rule_allows() {
                 assert!(latches.narrow(&owner, kept).is_empty());
                 held.extend(latches.grant());
             }
+            latches.check();
             while random.u32(..5) < 2 {
                 let Some(released) = random.choice(&held).copied() else { break };
                 held.remove(&released);

@@ -57,6 +57,10 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
             lines.field(&format!("{name}{at}_last_error"), why);
         }
     }
+    // Sentinels and exporters take each line that begins with `slave` and a number for a replica.
+    for (at, replica) in status.followers.iter().enumerate() {
+        lines.field(&format!("replica{at}_lag_ms"), replica.behind_ms);
+    }
     lines.field("master_failover_state", status.failover.word());
     lines.field("master_replid", &replication_id);
     lines.field("master_replid2", "0".repeat(40));

@@ -25,7 +25,7 @@ use std::time::Duration;
 type Section = fn(&Figures<'_>, &mut Lines);
 
 /// In the order in which INFO prints them.
-const SECTIONS: [(&str, Section); 18] = [
+const SECTIONS: [(&str, Section); 19] = [
     ("server", server),
     ("data", data),
     ("clients", clients),
@@ -34,6 +34,7 @@ const SECTIONS: [(&str, Section); 18] = [
     ("stats", stats),
     ("replication", replication::lines),
     ("cpu", cpu),
+    ("hotkeys", hotkeys),
     ("modules", modules),
     ("commandstats", commandstats),
     ("command_exec_count", command_exec_count),
@@ -344,6 +345,13 @@ fn cpu(_: &Figures<'_>, lines: &mut Lines) {
         lines.field("used_cpu_user", format!("{:.6}", time.user));
         lines.field("used_cpu_sys_children", format!("{:.6}", time.system_children));
         lines.field("used_cpu_user_children", format!("{:.6}", time.user_children));
+    }
+}
+
+fn hotkeys(figures: &Figures<'_>, lines: &mut Lines) {
+    lines.title("Hotkeys");
+    if let Some(session) = &*figures.node.hot_keys.session() {
+        lines.field("hotkeys-tracking-active", u8::from(session.recording.is_active()));
     }
 }
 

@@ -5,9 +5,9 @@
 //! sides would wait. So it goes on reading from them, up to a bound for all such clients of a core, and goes
 //! on running their commands as long as the replies take less memory than the commands that are left.
 //!
-//! A long command is read only once the memory for all of it is granted. Otherwise many of them would fill the memory
-//! together, and none could end. If those who hold the memory do not get on, a waiting client is granted some anyway,
-//! and then the limit itself disconnects them.
+//! A long command is read only once the memory for all of it is granted. Otherwise many partly read commands would fill
+//! the memory, and none could be completed. If the clients that hold the memory make no progress, a waiting client gets
+//! its grant anyway, and `maxmemory-clients` then disconnects those that hold the most.
 
 use super::connection::{ConnIndex, Connection, Connections};
 use super::memory::WAIT_MAX_MS;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The input and the output that each client may have without a grant, and while memory is short.
 const FREE_BYTES: usize = 16 << 10;
-/// How long waiting clients wait for others that do not get on.
+/// If no client that holds memory makes progress for this long, a waiting client gets its grant anyway.
 const STALLED_MS: u64 = 100;
 /// A client that alone holds more than the limit is disconnected when it has been idle for this long.
 const SPARED_IDLE: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const SLOW_MS: u64 = 1000;
 pub fn steer(connections: &mut Connections, ring: &mut SocketRing, index: ConnIndex) -> io::Result<()> {
     let connection = &connections[index];
     let (pending, input) = (&connection.pending, connection.input.len());
-    // One that has a grant beyond its input is sending a long pipeline, and needs the usual limits to get on.
+    // A client whose grant exceeds its input is sending a long pipeline, and needs the usual limits to make progress.
     let is_short =
         connections.memory.is_short() && connection.is_evictable() && connection.input.granted <= input;
     let (input_max, output_max) = if is_short {
@@ -82,7 +82,7 @@ pub fn limit_output(connections: &mut Connections, index: ConnIndex) {
 fn needed_bytes(connection: &Connection) -> Option<usize> {
     let (input, granted) = (connection.input.len(), connection.input.granted);
     let known = connection.parser.wanted_bytes().unwrap_or(0).max(input + 1);
-    // What comes after the argument that is being read is not known.
+    // The length of later arguments is unknown, so the grant is at least 1.5 times the input.
     (known > granted.max(FREE_BYTES) && connection.is_evictable()).then(|| known.max(input + input / 2))
 }
 
@@ -101,7 +101,7 @@ pub fn grant(connections: &mut Connections, index: ConnIndex) -> bool {
 fn grant_anyway(connections: &mut Connections, index: ConnIndex, bytes: usize) {
     let now_ms = connections.memory.now_ms;
     let Connection { input, session, .. } = &mut connections[index];
-    // The time for which it was not read must not make it look stalled.
+    // The client must not look stalled for the time in which the server did not read from it.
     (input.granted, session.last_command_ms) = (bytes, session.last_command_ms.max(now_ms));
     connections.memory.note_progress();
     connections.queue_output(index);
@@ -112,7 +112,7 @@ fn grant_anyway(connections: &mut Connections, index: ConnIndex, bytes: usize) {
 pub struct MemoryWaits {
     /// When memory was last short.
     short_ms: Option<u64>,
-    /// When the client that has waited longest became the first.
+    /// The id of the first connection in the queue for memory, and since when it has been the first.
     first: Option<(u64, u64)>,
     next_check_ms: u64,
 }
@@ -173,7 +173,7 @@ impl MemoryWaits {
         });
         let next = match self.first {
             Some((_, since_ms)) if now_ms >= since_ms + WAIT_MAX_MS => waiting.take(1).next(),
-            // The one that seems nearest to the end of its command.
+            // Choose the client that seems nearest to the end of its command.
             _ if connections.memory.ms_since_progress() >= STALLED_MS => waiting
                 .min_by_key(|(index, bytes)| *bytes as i64 - 2 * connections[*index].input.len() as i64),
             _ => None,
@@ -183,7 +183,8 @@ impl MemoryWaits {
     }
 }
 
-/// Frees what can be freed, and notes if those who hold memory wait for this server rather than it for them.
+/// Trims buffers, and disconnects clients if the node is above the limit or the spared client is idle. A client with a
+/// grant whose command waits for the server counts as making progress, since the delay is not its fault.
 fn check_holders(connections: &mut Connections, ring: &mut SocketRing) {
     connections.trim_buffers();
     connections.evict_if_above();

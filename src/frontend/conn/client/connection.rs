@@ -4,12 +4,14 @@ use super::affinity::CoreAffinity;
 use super::input::Input;
 use super::log_waits::LogWaits;
 use super::memory::BufferMemory;
-use super::pending::{LogWait, Pending, ReplyOptions};
+use super::pending::{LogWait, Pending, ReplyOptions, ReplyTicket};
 use crate::request::node::Node;
 use crate::request::session::{ReplyMode, Session};
+use bytes::Bytes;
 use haypile_base::config::OutputLimit;
 use haypile_base::limits;
 use haypile_base::resp::parse::Parser;
+use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_io::runtime::reaper;
@@ -23,16 +25,27 @@ use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+mod checks;
+
 /// What happened to one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     Next,
     /// The command cannot start yet. It and everything behind it stay in the input buffer.
     Blocked,
-    /// As `Blocked`, because this core or a lane is overloaded: retried every turn.
+    /// As `Blocked`, because this core or a lane is overloaded: retried in turn.
     Starved,
     /// The command closes the connection.
     Ends,
+}
+
+/// Why a connection waits for its turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Starved {
+    /// Its time slice is over, and nothing else is in its way.
+    OfTime,
+    /// `Flow::Starved`.
+    OfCapacity,
 }
 
 /// A command that was forwarded to another node.
@@ -66,6 +79,12 @@ pub struct Connection {
     pub barrier: bool,
     /// `input` holds commands that could not start yet.
     pub blocked: bool,
+    /// It is in `Connections::starved`, and runs nothing before its turn.
+    pub(crate) starved: Option<Starved>,
+    /// It has written too fast, and runs nothing before this monotonic time.
+    pub(crate) paced_until_ms: u64,
+    /// What it has sent lately, and the period in which it last did: see `note_input`.
+    recent_input: (usize, u64),
     pub paused: bool,
     /// The client sends nothing more. What it has sent still runs.
     pub ended: bool,
@@ -117,6 +136,9 @@ impl Connection {
             forwarded: Vec::new(),
             barrier: false,
             blocked: false,
+            starved: None,
+            paced_until_ms: 0,
+            recent_input: (0, 0),
             paused: false,
             ended: false,
             closing: false,
@@ -136,6 +158,16 @@ impl Connection {
             awaits_memory: false,
             counted_commands: 0,
         }
+    }
+
+    /// Counts its input. Each period halves what came before.
+    pub(crate) fn note_input(&mut self, bytes: usize, monotonic_ms: u64) {
+        let ((before, then), now) = (self.recent_input, monotonic_ms / limits::pacing::BUSY_WITHIN_MS);
+        self.recent_input = (bytes + (before >> now.saturating_sub(then).min(31)), now);
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.recent_input.0 >= limits::pacing::BUSY_BYTES
     }
 
     /// The link on which `peer` has an unanswered command of this connection.
@@ -223,6 +255,12 @@ impl Connection {
         ReplyOptions { protocol: self.session.protocol, silent }
     }
 
+    /// Answers the command that starts now, with a reply that waits for no log.
+    pub(crate) fn reply(&mut self, reply: Reply) {
+        let options = self.take_reply_options();
+        self.pending.reply(options, reply, None);
+    }
+
     /// Counts where a command ran (`None`: on several cores). If nearly all run on one other core, the connection is
     /// to move there.
     pub fn note_affinity(&mut self, core: Option<CoreId>, node: &Node) {
@@ -272,7 +310,7 @@ pub struct Connections {
     last_serial: u64,
     /// Ids of blocked connections to retry.
     runnable: VecDeque<u64>,
-    /// Ids of connections blocked because this core or a lane is overloaded; some are retried every turn.
+    /// Ids of the connections that wait for their turn; some are retried every turn.
     starved: VecDeque<u64>,
     /// Connections to visit when replies are sent: they have bytes to send, or are closing.
     sendable: Vec<ConnIndex>,
@@ -314,7 +352,7 @@ impl Connections {
         assert!(index.0 < 1 << INDEX_BITS, "the limit on descriptors is far below this");
         self.last_serial += 1;
         connection.id = self.last_serial << INDEX_BITS | index.0 as u64;
-        (connection.output_queued, connection.awaits_memory) = (false, false);
+        (connection.output_queued, connection.awaits_memory, connection.starved) = (false, false, None);
         self.by_socket.insert(connection.socket, index);
         entry.insert(connection);
         index
@@ -345,6 +383,10 @@ impl Connections {
         self.slab.iter().map(|(index, connection)| (ConnIndex(index), connection))
     }
 
+    pub(crate) fn select(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<ConnIndex> {
+        self.iter().filter(|(_, of)| is_meant(of)).map(|(index, _)| index).collect()
+    }
+
     /// Closes connections gracefully: they get their outstanding replies and run no further command.
     pub fn close_gracefully(&mut self, indexes: Vec<ConnIndex>) {
         for index in indexes {
@@ -359,6 +401,27 @@ impl Connections {
         // A connection that is moving to another core has no replies outstanding.
         (connection.closing, connection.closing_now) = (true, !connection.leaving);
         self.queue_output(index);
+    }
+
+    /// As `close_now`, by the id of a link's connection, if it has one.
+    pub(crate) fn close_link(&mut self, conn: Option<u64>) {
+        conn.and_then(|conn| self.by_id(conn)).into_iter().for_each(|index| self.close_now(index));
+    }
+
+    /// Returns false if the link has no connection.
+    pub(crate) fn send_on_link(&mut self, conn: Option<u64>, bytes: &Bytes) -> bool {
+        let Some(index) = conn.and_then(|conn| self.by_id(conn)) else { return false };
+        self[index].pending.interject_shared(bytes);
+        self.queue_output(index);
+        true
+    }
+
+    /// Keeps a connection's next commands from overtaking this one. None if the command is answered already, or its client
+    /// is gone: then no reply would lift the barrier.
+    pub(crate) fn make_barrier(&mut self, ticket: ReplyTicket) -> Option<ConnIndex> {
+        let index = self.by_id(ticket.conn()).filter(|index| self[*index].pending.awaits(ticket.seq()))?;
+        self[index].barrier = true;
+        Some(index)
     }
 
     /// Makes a connection try again to run the commands that have arrived.
@@ -403,14 +466,37 @@ impl Connections {
 
     /// Retries a connection in one of the next turns: there is too much to do now.
     pub fn retry_later(&mut self, id: u64) {
-        self.starved.push_back(id);
+        self.by_id(id).into_iter().for_each(|index| self.starve(index, Starved::OfCapacity));
+    }
+
+    pub(crate) fn starve(&mut self, index: ConnIndex, why: Starved) {
+        self[index].blocked = true;
+        if self[index].starved.replace(why).is_none() {
+            self.starved.push_back(self[index].id);
+        }
+    }
+
+    pub(crate) fn pace(&mut self, id: u64, until_ms: u64) {
+        if let Some(index) = self.by_id(id) {
+            self[index].paced_until_ms = self[index].paced_until_ms.max(until_ms);
+        }
     }
 
     /// How many connections are to be retried now.
     pub fn begin_retries(&mut self) -> usize {
-        let retried = self.starved.len().min(STARVED_PER_TURN_MAX);
-        self.runnable.extend(self.starved.drain(..retried));
         self.runnable.len()
+    }
+
+    /// How many starved connections may be retried in this turn.
+    pub(crate) fn starved_count(&self) -> usize {
+        self.starved.len().min(STARVED_PER_TURN_MAX)
+    }
+
+    /// The starved connection whose turn it is. None if it is gone.
+    pub(crate) fn next_starved(&mut self) -> Option<ConnIndex> {
+        let index = self.starved.pop_front().and_then(|id| self.by_id(id))?;
+        self[index].starved = None;
+        Some(index)
     }
 
     /// The next connection to retry. None if it is gone.
@@ -462,9 +548,7 @@ impl Connections {
 
     /// Frees the buffers that connections keep for their next commands.
     pub fn trim_buffers(&mut self) {
-        let holders =
-            self.iter().filter(|(_, connection)| connection.counted_bytes > 0).map(|(index, _)| index);
-        for index in holders.collect::<Vec<_>>() {
+        for index in self.select(|of| of.counted_bytes > 0) {
             self[index].trim();
             self.recount(index);
         }
@@ -566,8 +650,7 @@ impl Connections {
     /// Queues the connections whose sockets are not being read: other connections may have freed the memory
     /// that they wait for.
     pub fn queue_paused(&mut self) {
-        let paused = self.iter().filter(|(_, connection)| connection.paused).map(|(index, _)| index);
-        paused.collect::<Vec<_>>().into_iter().for_each(|index| self.queue_output(index));
+        self.select(|of| of.paused).into_iter().for_each(|index| self.queue_output(index));
     }
 
     /// The connections whose output is queued. The caller returns the list with `give_back`.
@@ -587,21 +670,6 @@ impl Connections {
         let connection = self.slab.get_mut(index.0)?;
         connection.output_queued = false;
         Some(connection)
-    }
-
-    /// Asserts what must hold when the core goes to sleep.
-    #[cold]
-    pub(crate) fn check_idle(&self, acknowledgeable: impl Fn(ShardId) -> Lsn) {
-        let sum = |of: fn(&Connection) -> usize| self.iter().map(|(_, connection)| of(connection)).sum();
-        assert!(self.memory.counts(sum(|of| of.counted_bytes)), "the clients' buffers add up to their sum");
-        assert_eq!(self.ahead_bytes, sum(|of| of.ahead_bytes), "what is read ahead adds up to its sum");
-        for (_, Connection { id, pending, sending_bytes, leaving, .. }) in self.iter() {
-            assert!(pending.is_consistent(), "replies leave in order, one for each request: connection {id}");
-            assert!(
-                *sending_bytes > 0 || *leaving || !pending.out.has_sendable(&acknowledgeable),
-                "a core sleeps only when no reply could leave: connection {id}"
-            );
-        }
     }
 
     /// Whether there is something to do for a connection in the next turn.

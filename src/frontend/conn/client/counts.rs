@@ -41,8 +41,7 @@ pub fn count_commands(connection: &mut Connection, stats: &mut CoreStats) {
 
 /// Calls `count_commands` for all connections. Returns how many of them are links between nodes.
 pub fn count_links(connections: &mut Connections, stats: &mut CoreStats) -> u64 {
-    let links = connections.iter().filter(|(_, connection)| is_between_nodes(&connection.session));
-    let links: Vec<_> = links.map(|(index, _)| index).collect();
+    let links = connections.select(|of| is_between_nodes(&of.session));
     for &index in &links {
         count_commands(&mut connections[index], stats);
     }
@@ -51,7 +50,7 @@ pub fn count_links(connections: &mut Connections, stats: &mut CoreStats) -> u64 
 
 /// For a reset: no command so far is counted later, also on a connection that is yet to become a link.
 pub fn forget_commands(connections: &mut Connections) {
-    for index in connections.iter().map(|(index, _)| index).collect::<Vec<_>>() {
+    for index in connections.select(|_| true) {
         connections[index].counted_commands = connections[index].session.commands;
     }
 }

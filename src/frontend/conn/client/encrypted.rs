@@ -60,9 +60,7 @@ pub fn end_handshakes(connections: &mut Connections, monotonic_ms: u64) {
         let tls = connection.tls.as_ref().filter(|tls| tls.is_handshaking());
         tls.is_some_and(|tls| monotonic_ms.saturating_sub(tls.since_ms) > HANDSHAKE_MAX_MS)
     };
-    let late = connections.iter().filter(|(_, connection)| is_late(connection));
-    let late: Vec<_> = late.map(|(index, _)| index).collect();
-    for index in late {
+    for index in connections.select(is_late) {
         complain(&connections[index], "the TLS handshake did not end");
         connections.close_now(index);
     }

@@ -12,7 +12,7 @@ pub struct Input {
     bytes: Vec<u8>,
     /// This many bytes at the beginning are consumed.
     used: usize,
-    /// It may grow to this size whatever other clients hold, and counts as if it had.
+    /// The buffer may grow to this size whatever other clients hold. All of it already counts for `maxmemory-clients`.
     pub granted: usize,
 }
 

@@ -26,10 +26,8 @@ pub fn selected(
     monotonic_ms: u64,
     is_blocked: impl Fn(u64) -> bool,
 ) -> Vec<ConnIndex> {
-    let selects = |of: &Connection| {
-        client::is_selected(filter, &of.session, &extras(of, is_blocked(of.id)), monotonic_ms)
-    };
-    connections.iter().filter(|(_, connection)| selects(connection)).map(|(index, _)| index).collect()
+    connections
+        .select(|of| client::is_selected(filter, &of.session, &extras(of, is_blocked(of.id)), monotonic_ms))
 }
 
 /// The lines of the `count` clients of this core that were active last.

@@ -1,14 +1,16 @@
 //! `maxmemory-clients`: the memory that the buffers of all clients take, on this core and on the whole node.
 //!
 //! From half of the limit on, memory is *short*: clients wait before more of a long command is read, and get one reply
-//! at a time (`backpressure.rs`). Above the limit, those that hold the most are disconnected (`connection.rs`). One
-//! client at a time is *spared* that while the others take and await little, so that a single huge command or reply still works.
+//! at a time (`backpressure.rs`). Above the limit, the clients that hold the most are disconnected (`connection.rs`).
+//! One client at a time is *spared* from that, as long as the others hold little and few commands wait, so that a
+//! single huge command or reply still works.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-/// How long a long reply waits for clients to read theirs, and how long if they keep making room.
+/// How long a command with a long reply waits for other clients to read their replies: `WAIT_MS` usually, and
+/// `WAIT_MAX_MS` while they keep freeing memory.
 const WAIT_MS: u64 = 2000;
 pub(super) const WAIT_MAX_MS: u64 = 10_000;
 
@@ -20,11 +22,11 @@ pub struct NodeBuffers {
     spared_bytes: AtomicUsize,
     /// The part of `bytes` that clients hold which have been idle for a while, as last seen.
     stalled_bytes: AtomicUsize,
-    /// When a client that holds much was last seen to get on, by the monotonic clock.
+    /// When a client that holds much memory last made progress, by the monotonic clock.
     progress_ms: AtomicU64,
     /// Until when clients count as making room: `WAIT_MS` after memory last ceased to be short.
     making_room_until_ms: AtomicU64,
-    /// Until when many commands count as waiting to make their replies.
+    /// Until this time no client becomes the spared one: see `BufferMemory::note_crowded`.
     crowded_until_ms: AtomicU64,
 }
 
@@ -119,9 +121,10 @@ impl BufferMemory {
         bytes <= self.max_bytes / 64
     }
 
-    /// Whether a client that holds `held` bytes may take `more` without waiting. A client that is nearly alone gets all that
-    /// it asks for. Little is granted for longer, and whatever stalled clients hold. Much is not: a client may look stalled
-    /// only because its command waits here, and would be disconnected to make room.
+    /// Whether a client that holds `held` bytes may take `more` without waiting. A client that is nearly alone always
+    /// may. A small request may fill three quarters of the limit, not counting stalled and spared clients. A large one
+    /// may fill half, counting all: a client may look stalled only because its command waits in the server, and must
+    /// not be disconnected to make room.
     pub fn has_room(&self, held: usize, more: usize) -> bool {
         let (all, quarter) = (self.node.bytes.load(Relaxed), self.max_bytes / 4);
         let (used, most) =
@@ -148,7 +151,8 @@ impl BufferMemory {
         }
     }
 
-    /// More commands wait on this core than one client can have sent. Others may hold little only because of that.
+    /// Notes that more commands are postponed on this core than one client can have sent. Their clients may hold little
+    /// only because the replies are not made yet, so for a while no client is spared for being the only large one.
     pub fn note_crowded(&self) {
         const LASTS_MS: u64 = 200;
         self.node.crowded_until_ms.store(self.now_ms + LASTS_MS, Relaxed);
@@ -167,7 +171,7 @@ impl BufferMemory {
         self.node.progress_ms.store(self.now_ms, Relaxed);
     }
 
-    /// The client that was getting on may be gone, so the next one need not wait for it.
+    /// The client that was making progress may be gone, so the next client in the queue need not wait for it.
     pub fn forget_progress(&self) {
         self.node.progress_ms.store(0, Relaxed);
     }

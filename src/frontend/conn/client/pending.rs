@@ -3,7 +3,7 @@
 //! A reply that is ready before an earlier one waits here. Encoded bytes wait until the writes that they
 //! depend on are acknowledgeable. This file knows no socket.
 
-use crate::conn::timing::CommandTimer;
+use crate::conn::stats::timing::CommandTimer;
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
@@ -260,7 +260,7 @@ pub struct Pending {
     waiting: usize,
     /// Approximate size of the replies in `entries`, bytes.
     ready_bytes: usize,
-    /// How many of them wait for a log.
+    /// How many of the ready replies in `entries` wait for a log.
     log_waits: usize,
     /// How many commands may be outstanding at once. The length of a reply is unknown before it is there, so
     /// the window starts small, grows with every short reply, and after a long one shrinks to what fits the
@@ -393,7 +393,7 @@ impl Pending {
 
     /// Drops the unsent replies, and those that are still to come. The connection must be closed.
     pub fn discard(&mut self) {
-        // Freed here and now: the reaper may not keep up with many of these.
+        // Free the long values here, not on the reaper thread, which may not keep up if many clients are disconnected.
         self.out.front.clear();
         self.out = Out::default();
         self.out.broken = true;
@@ -511,7 +511,7 @@ impl Pending {
     pub fn answer_in_batch(&mut self, seq: u64, arrived: &Bytes, part: Range<usize>) {
         let is_short = part.len() < limits::REPLY_SHARE_MIN_BYTES && self.out.long.is_none();
         match self.entries.front() {
-            // Usually it is the next one, and nothing has to be kept.
+            // Usually this reply is the next to be sent, and can be copied straight to the output.
             Some(ReplyEntry::Sent(options, _)) if seq == self.first && is_short => {
                 if !options.silent {
                     self.out.bytes.extend_from_slice(&arrived[part.clone()]);

@@ -7,15 +7,16 @@ import * as nodes from "./nodes.js";
 import * as now from "./now.js";
 import * as slots from "./slots.js";
 import * as tables from "./tables.js";
+import * as top from "./top.js";
 import * as totals from "./totals.js";
 import * as orders from "./orders.js";
 
 const EVERY_MS = 2000;
 const WAIT_MS = 5000;
 
-const PAGES = { now, nodes, tables, slots, moves, clients, events };
+const PAGES = { now, nodes, tables, slots, moves, clients, top, events };
 // The pages of a node that is in no cluster.
-const OF_NODE = ["now", "clients"];
+const OF_NODE = ["now", "clients", "top"];
 // Where the cause of a problem is shown, by the first word of its id.
 const CAUSES = { silent: "nodes", office: "nodes", disk: "nodes", begin: "nodes", copy: "moves", lacking: "slots" };
 
@@ -98,6 +99,7 @@ async function look() {
     const [name] = chosen();
     if (name === "now") totals.note(await ask("/api/history"));
     if (name === "clients") await clients.look();
+    if (name === "top") await top.look();
     if (name === "events") events.note(await ask("/api/events"));
   } catch {
     // The page says for how long there was no answer.
@@ -122,5 +124,6 @@ addEventListener("hashchange", () => {
 });
 addEventListener("resize", show);
 clients.listen(look, show);
+top.listen(look);
 
 lookAgainAndAgain();

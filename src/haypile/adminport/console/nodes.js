@@ -11,11 +11,11 @@ function orders({ address, there, drained, given_up }) {
   return drained ? [["Undrain …", { order: "keep", node: address }]] : [["Drain …", { order: "drain", node: address }]];
 }
 
-function row(node, age) {
+function row(node, age, voters) {
   const heard = node.heard_ms === null ? null : node.heard_ms + age;
   const isOld = !node.there || heard >= OLD_MS;
   const kind = isOld ? "old" : "";
-  const notes = [node.own && "this node", node.rack && `rack ${node.rack}`, node.actual?.version, node.actual && !node.actual.usage && "earlier version", node.drained && "is to be empty", node.given_up && "given up"];
+  const notes = [node.own && "this node", node.rack && `rack ${node.rack}`, voters.includes(node.address) && "voter", node.actual?.version, node.actual && !node.actual.usage && "earlier version", node.drained && "is to be empty", node.given_up && "given up"];
   const name = { text: node.address, note: notes.filter(Boolean).join(", ") };
   const part = (is, wanted) => {
     if (isOld && node.actual) return { text: `was ${number(is)}`, kind };
@@ -44,5 +44,5 @@ function row(node, age) {
 
 export function show({ cluster }, age) {
   const nodes = cluster.nodes.toSorted((a, b) => a.address.localeCompare(b.address, "en", { numeric: true }));
-  table(get("nodes"), "nodes-title", COLUMNS, nodes.map((node) => row(node, age)), "No node has joined yet.");
+  table(get("nodes"), "nodes-title", COLUMNS, nodes.map((node) => row(node, age, cluster.registry.voters)), "No node has joined yet.");
 }

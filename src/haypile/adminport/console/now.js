@@ -6,7 +6,7 @@ function transactions({ distributed_transactions: all, distributed_retries: retr
   return { "Transactions over nodes": `${number(all)} (retries: ${number(retries)}; in doubt: ${number(inDoubt)})` };
 }
 
-function showCluster({ nodes, slots, moves, reports }, sums) {
+function showCluster({ nodes, slots, moves, reports, registry, tables }, sums) {
   // That it is switched off is no news, and is said under Moves only.
   const balancing = reports.filter((line) => /^automatic rebalancing (?!is off)/.test(line));
   say(get("balancing"), balancing.map((line) => sentence(localTimes(line))).join(" "));
@@ -14,8 +14,11 @@ function showCluster({ nodes, slots, moves, reports }, sums) {
   const sum = (of) => slots.filter(of).reduce((all, range) => all + range.count, 0);
   const lacking = sum((range) => range.missing);
   const copied = moves.filter((move) => move.copies).reduce((sum, move) => sum + move.count, 0);
+  const [weakest] = tables.flatMap((of) => of.may_fail ?? []).sort((a, b) => a.nodes - b.nodes || a.racks - b.racks);
   figures(get("cluster-figures"), {
     "Nodes there": [`${there} of ${nodes.length}`, "#nodes"],
+    ...(registry.may_fail && { "For the registry": [registry.may_fail.text, "#nodes"] }),
+    ...(weakest && { "For the weakest table": [weakest.text, "#tables"] }),
     "Slots that lack a copy": [lacking ? number(lacking) : "none", "#slots"],
     "Slots being copied": [copied ? number(copied) : "none", "#moves"],
     ...(sums && transactions(sums)),

@@ -3,7 +3,7 @@ import { bytes, get, number, table } from "./base.js";
 
 const COLUMNS = [
   ["Table"], ["SELECT", "number"], ["Layout"], ["Slots", "number"], ["Copies", "number"], ["Consistency"], ["Own password"],
-  ["Keys", "number"], ["Space", "number"],
+  ["Keys", "number"], ["Space", "number"], ["Failures"],
 ];
 
 function layout(of, ranges) {
@@ -24,6 +24,7 @@ export function show({ cluster, totals }) {
     of.password ? "yes" : "no",
     { text: number(totals?.keys_by_table[of.table] ?? 0), note: totals?.keys_complete ? "" : "incomplete" },
     of.bytes === null ? "?" : bytes(of.bytes),
+    of.may_fail?.text ?? "?",
   ]);
   table(get("tables"), "tables-title", COLUMNS, rows, "");
 }

@@ -308,6 +308,8 @@ impl Machine {
             Message::Ask { .. }
             | Message::Tell { .. }
             | Message::Monitoring(_)
+            | Message::Waited { .. }
+            | Message::Paced { .. }
             | Message::Tracking(_)
             | Message::PubSub(_)
             | Message::Relay(_)

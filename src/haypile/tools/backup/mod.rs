@@ -4,6 +4,8 @@
 
 pub mod restore;
 
+use crate::cluster_backup::moment::Moment;
+use crate::cluster_backup::repository::Repository;
 use crate::server::datadir::DataDir;
 use crate::tools::check;
 use crate::tools::top::snapshot::Snapshot;
@@ -44,7 +46,7 @@ enum What {
     /// Reads a complete backup, and reports what is missing or damaged. For an archive, it restores a point in time and
     /// checks that.
     Verify {
-        /// The directory of a backup, or an archive: its directory, or s3://BUCKET/PREFIX.
+        /// The directory of a backup, or an archive or a cluster's backups: their directory, or s3://BUCKET/PREFIX.
         from: String,
         #[command(flatten)]
         moment: MomentOptions,
@@ -113,6 +115,10 @@ fn persistence(server: &mut Watching<'_>) -> Result<Snapshot, Failure> {
 
 /// Proves that a moment can be restored, by doing so.
 fn verify_archive(from: &str, moment: &MomentOptions, within: &Path) -> Result<String, Vec<String>> {
+    if let Some(repository) = Repository::find(from).map_err(|why| vec![why])? {
+        let chosen = moment.time_ms().and_then(|at_ms| Moment::choose(&repository, at_ms));
+        return chosen.and_then(|moment| moment.verify(within)).map_err(|why| vec![why]);
+    }
     let scratch = scratch::remove_on_signals().and_then(|()| Scratch::new(within, "haypile-verify"));
     let scratch = scratch.map_err(|why| vec![why])?;
     let restored = restore::from_archive(from, moment, &scratch.path);

@@ -3,10 +3,12 @@
 //! The node that starts there is a new one. It has an id of its own, so that no other node mistakes it for the one that
 //! was backed up.
 
+use crate::cluster_backup::repository::OWNER;
 use crate::server::datadir::{DataDir, Wanted};
 use clap::{Args, Parser};
 use haypile_base::config::DataDirs;
 use haypile_base::slot::{ShardId, SlotHash};
+use haypile_base::util::files::{at_path, sync_dir};
 use haypile_base::util::progress::Progress;
 use haypile_engine::routing::files;
 use haypile_replication::archive::fetch::{self, Archive, Moment};
@@ -62,6 +64,17 @@ impl MomentOptions {
         }
     }
 
+    /// For the backups of a cluster.
+    pub(super) fn time_ms(&self) -> Result<Option<u64>, String> {
+        match self.before {
+            Some(_) => Err(
+                "a cluster has no shards of its own: give --at the `restore_at` that `haypile binlog` shows"
+                    .into(),
+            ),
+            None => Ok(self.at.map(millis)),
+        }
+    }
+
     /// Fails if a point in time is given, because `backup` is not an archive.
     pub fn refuse_for(&self, backup: &str) -> Result<(), String> {
         match self.moment() {
@@ -111,7 +124,8 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 pub fn is_archive(from: &str) -> bool {
-    location::is_remote(from) || Path::new(from).join("archive.json").exists()
+    location::is_remote(from)
+        || ["archive.json", OWNER].iter().any(|name| Path::new(from).join(name).exists())
 }
 
 /// Returns the flags that the new node must be started with, and the point in time that was restored.
@@ -133,7 +147,15 @@ fn from_archive_on(
                 eprintln!("haypile: {why}");
             }
         });
-        let archive = Archive::open(place).await?;
+        let archive = match Archive::open(place.clone()).await {
+            Err(_)
+                if place.succeeded().is_some() && matches!(place.get(OWNER).await, Ok(Some(_)))
+                    || Path::new(from).join(OWNER).exists() =>
+            {
+                return Err(format!("{from} is of a whole cluster: use `haypile cluster restore`"));
+            }
+            archive => archive?,
+        };
         archive.choose(moment.moment()).await
     })?;
     let fill = || runtime.block_on(chosen.fetch(dir));
@@ -216,8 +238,7 @@ fn sync_names(dir: &Path) -> Result<(), String> {
     let files = files_below(dir)?;
     let made = files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|path| *path != Path::new(""));
     for made in made.collect::<BTreeSet<_>>() {
-        let synced = File::open(dir.join(made)).and_then(|dir| dir.sync_all());
-        synced.map_err(|error| format!("{}: {error}", made.display()))?;
+        sync_dir(dir.join(made)).map_err(at_path(made))?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 use super::line::{self, Shown};
 use super::{Options, is_broken_pipe};
+use crate::failure::failed;
 use haypile_base::limits::{REPLICA_MESSAGE_MAX_BYTES, REPLICA_READ_BYTES};
 use haypile_control::replica::dropped::{HEAD, RECORDS};
 use haypile_replication::protocol::decode::Decoder;
@@ -25,10 +26,7 @@ pub fn print(file: &Path, from: Lsn, options: &Options, out: &mut dyn Write) -> 
     match print_records(file, from, options, out) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_broken_pipe(&*error) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("haypile: {}: {error}", file.display());
-            ExitCode::FAILURE
-        }
+        Err(error) => failed(format!("{}: {error}", file.display())),
     }
 }
 

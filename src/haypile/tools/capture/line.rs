@@ -8,6 +8,7 @@ use haypile_base::slot::ShardId;
 use haypile_commands::types::zset::{elements_of_page, pending_page, row_without_pages, without_pages};
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::replicated_body::NO_SLOT;
+use haypile_replication::archive::fetch;
 use haypile_replication::protocol::position::SlotName;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{BodyError, BodyReader, Operation, SlotWide};
@@ -16,7 +17,6 @@ use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::Change;
 use haypile_storage::store::{Entry, EntryParts};
 use serde_json::{Map, Value, json};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const BAD_PAGE: &str = "a page of a sorted set cannot be read";
 
@@ -64,7 +64,7 @@ pub fn record(shown: &Shown<'_>, value_bytes: usize) -> Result<Value, BodyError>
     let mut line = json!({
         "shard": shown.shard.0,
         "lsn": shown.lsn.0,
-        "time": time(shown.time_ms),
+        "time": fetch::shown(shown.time_ms),
         "time_ms": shown.time_ms,
         "from": origin(from.0),
         "touches": touches.collect::<Vec<_>>(),
@@ -257,11 +257,6 @@ fn bytes_json(json: &mut Map<String, Value>, name: &str, bytes: &[u8], most: usi
     if shown.len() < bytes.len() {
         json.insert(format!("{name}_bytes"), json!(bytes.len()));
     }
-}
-
-fn time(time_ms: u64) -> String {
-    let time: SystemTime = UNIX_EPOCH + Duration::from_millis(time_ms);
-    humantime::format_rfc3339_millis(time).to_string()
 }
 
 #[cfg(test)]

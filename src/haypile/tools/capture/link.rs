@@ -6,11 +6,12 @@ use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
 use dial::stream::Stream;
 use haypile_base::limits::{REPLICA_MESSAGE_MAX_BYTES, REPLICA_TICK};
+use haypile_engine::routing::placement::Placement;
 use haypile_replication::protocol::PROTOCOL;
 use haypile_replication::protocol::decode::{Decoder, WireError};
 use haypile_replication::protocol::encode::Encoder;
 use haypile_replication::protocol::handshake::Subscriber;
-use haypile_replication::protocol::wire::Message;
+use haypile_replication::protocol::wire::{Identity, Message, SlotCounts};
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -26,6 +27,12 @@ pub struct Link {
     decoder: Decoder,
     encoder: Encoder,
     read: Vec<u8>,
+}
+
+/// What a capture tells a primary about itself: it has one shard, and takes every table and slot.
+pub(crate) fn identity() -> Identity {
+    let (placement, slot_counts) = (Placement::even(u16::MAX, 1), SlotCounts::new());
+    Identity { placement, tables: u32::MAX, crc16: false, node: [b'0'; 40], slot_counts }
 }
 
 impl Link {

@@ -4,27 +4,27 @@
 //! line has been flushed, and as durable when the state file covers it. Must not know the format of lines.
 
 use super::line::{self, Shown};
-use super::link::Link;
+use super::link::{Link, identity};
 use super::output::Output;
 use super::state::{self, Selection};
 use super::{Options, is_broken_pipe};
+use crate::failure::failed_with;
 use crate::tools::migrate::export::is_sharded;
+use crate::tools::operator::stop_on_signal;
 use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::limits::REPLICA_TICK;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
-use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_replication::protocol::handshake::{CaptureMode, Subscriber};
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status;
-use haypile_replication::protocol::wire::{Identity, Message, SlotCounts};
+use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Entry;
 use rustc_hash::FxHashSet;
-use signal_hook::consts::{SIGINT, SIGTERM};
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -59,18 +59,13 @@ enum End {
 
 /// Captures the records of this node.
 pub fn run(address: &Server, options: &Options) -> ExitCode {
-    let ended = match Capture::new(address, options) {
-        Ok(mut capture) => capture.run(),
-        Err(end) => Err(end),
-    };
-    let (code, why) = match ended {
+    let (code, why) = match Capture::new(address, options).and_then(|mut capture| capture.run()) {
         Ok(()) | Err(End::Stopped) => return ExitCode::SUCCESS,
         Err(End::Failed(why)) => (1, why),
         Err(End::Misused(why)) => (2, why),
         Err(End::Gap(why)) => (3, why),
     };
-    eprintln!("haypile: {why}");
-    ExitCode::from(code)
+    failed_with(code, why)
 }
 
 struct Capture<'o> {
@@ -108,24 +103,13 @@ impl<'o> Capture<'o> {
         let chosen = Selection { table: options.table, slot: options.slot };
         let resume = resume(options, chosen)?;
         let settings = Settings {
-            own: Identity {
-                placement: Placement::even(u16::MAX, 1),
-                tables: u32::MAX,
-                crc16: false,
-                node: [b'0'; 40],
-                slot_counts: SlotCounts::new(),
-            },
+            own: identity(),
             slots: slots(chosen)?,
             timeout_ms: TIMEOUT_MS,
             seed: fastrand::u64(..),
         };
         let stop = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM] {
-            // The second signal ends the process at once, even if it is blocked by its output.
-            signal_hook::flag::register_conditional_shutdown(signal, 1, stop.clone())
-                .and_then(|_| signal_hook::flag::register(signal, stop.clone()))
-                .map_err(|error| End::Failed(format!("watching for signals: {error}")))?;
-        }
+        stop_on_signal(&stop).map_err(End::Failed)?;
         Ok(Capture {
             address,
             options,

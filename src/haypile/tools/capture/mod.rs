@@ -2,8 +2,9 @@
 //! a running node. The latter is called a capture.
 //!
 //! Reading order: `line` (the output format), `stored` (a data directory), `dropped` (a directory below its `dropped`),
-//! and `live` (a running node) with its `link`, `output` and `state`. Must not know executors or commands.
+//! `archived`, and `live` (a running node) with its `link`, `output` and `state`. Must not know executors or commands.
 
+mod archived;
 mod dropped;
 mod line;
 pub mod link;
@@ -12,6 +13,8 @@ mod output;
 mod state;
 mod stored;
 
+use crate::failure::failed_with;
+use crate::tools::backup::restore::is_archive;
 use clap::Parser;
 use dial::access::Access;
 use haypile_storage::binlog;
@@ -21,11 +24,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
-/// Prints the records of haypile's logs as JSON lines, from a data directory that no server uses or live from a node.
+/// Prints the records of haypile's logs as JSON lines, from a data directory that no server uses, from an archive, or live from a node.
 #[derive(Parser)]
 #[command(bin_name = "haypile binlog", after_help = EXIT_CODES)]
 pub struct Options {
-    /// The data directory [default: ./haypile-data], or a directory below its `dropped`.
+    /// The data directory [default: ./haypile-data], a directory below its `dropped`, or the archive of a node or a cluster.
     #[arg(conflicts_with = "follow")]
     dir: Option<PathBuf>,
     /// Print the records of the running node at this address instead, until a signal ends it.
@@ -84,12 +87,12 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     match &options.follow {
         Some(address) => match options.access.server(address) {
             Ok(server) => live::run(&server, &options),
-            Err(why) => {
-                eprintln!("haypile: --follow: {why}");
-                ExitCode::from(2)
-            }
+            Err(why) => failed_with(2, format!("--follow: {why}")),
         },
-        None => stored::print(options.dir.as_deref().unwrap_or(Path::new("./haypile-data")), &options),
+        None => match options.dir.as_deref().and_then(Path::to_str).filter(|place| is_archive(place)) {
+            Some(place) => archived::print(place, &options),
+            None => stored::print(options.dir.as_deref().unwrap_or(Path::new("./haypile-data")), &options),
+        },
     }
 }
 

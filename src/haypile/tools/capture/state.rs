@@ -5,6 +5,7 @@
 
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_engine::scheduler::messages::SlotPosition;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -36,11 +37,7 @@ pub struct Selection {
 /// Why the capture cannot resume from the file.
 pub fn load(path: &Path, chosen: Selection) -> Result<Option<Vec<SlotPosition>>, String> {
     let shown = path.display();
-    let text = match fs::read(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(format!("{shown}: {error}")),
-    };
+    let Some(text) = if_there(fs::read(path)).map_err(at_path(path))? else { return Ok(None) };
     let saved: Saved = serde_json::from_slice(&text).map_err(|error| format!("{shown}: {error}"))?;
     if saved.format != FORMAT {
         return Err(format!("{shown}: has format {}; this program knows {FORMAT}", saved.format));

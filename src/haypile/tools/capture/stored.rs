@@ -4,6 +4,7 @@
 
 use super::line::{self, Frame, Shown};
 use super::{Options, dropped, is_broken_pipe};
+use crate::failure::{after_output, failed_with};
 use crate::server::datadir::DataDir;
 use crate::tools::check;
 use bytes::Bytes;
@@ -22,10 +23,7 @@ const VALUE_BYTES: usize = 256;
 pub fn print(path: &Path, options: &Options) -> ExitCode {
     let from = match options.from.as_deref().map_or(Ok(1), str::parse) {
         Ok(lsn) => Lsn(lsn),
-        Err(_) => {
-            eprintln!("haypile: --from: of a directory, an LSN");
-            return ExitCode::from(2);
-        }
+        Err(_) => return failed_with(2, "--from: of a directory, an LSN"),
     };
     let mut out = BufWriter::new(io::stdout().lock());
     if let Some(file) = dropped::records_of(path) {
@@ -35,8 +33,7 @@ pub fn print(path: &Path, options: &Options) -> ExitCode {
     let (shards, slots) = (dir.identity.shards, dir.identity.hash().slots());
     for (name, asked, count) in [("shard", options.shard, shards), ("slot", options.slot, slots)] {
         if asked.is_some_and(|asked| asked >= count) {
-            eprintln!("haypile: --{name}: the directory has {count}, and the first is 0");
-            return ExitCode::from(2);
+            return failed_with(2, format!("--{name}: the directory has {count}, and the first is 0"));
         }
     }
     let shards = (0..shards).filter(|shard| options.shard.is_none_or(|only| only == *shard));
@@ -50,13 +47,7 @@ pub fn print(path: &Path, options: &Options) -> ExitCode {
             code = ExitCode::FAILURE;
         }
     }
-    match out.flush() {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("haypile: {error}");
-            ExitCode::FAILURE
-        }
-        _ => code,
-    }
+    after_output(out.flush(), code)
 }
 
 fn print_shard(
@@ -76,25 +67,32 @@ fn print_shard(
     let head =
         Inspected::open(&dir.shard(shard.0).join("db")).and_then(|store| store.head(dir.identity.shards));
     let persisted = head.map_or(Lsn::ZERO, |head| Lsn(head.persisted_lsn));
-    let mut print = |record: &Record<'_>| {
-        if wanted.holds(record.time_ms, record.touches) {
-            let frame = Frame { term: record.term, first: record.first, txn: record.txn };
-            let shown = Shown {
-                shard,
-                lsn: record.lsn,
-                time_ms: record.time_ms,
-                touches: record.touches,
-                body: Bytes::copy_from_slice(record.body),
-                frame: Some(frame),
-            };
-            let line = line::record(&shown, wanted.shown_bytes())?;
-            writeln!(out, "{line}")?;
-        }
-        Ok(())
-    };
+    let mut print = |record: &Record<'_>| print_record(out, shard, record, wanted);
     let resume = check::log::all_from(from.max(oldest), persisted);
     let found = binlog::examine(&RealDisk, &options, resume, None, &mut print)?;
     check::log::lost_end(found.last, persisted).map_or(Ok(()), |why| Err(why.into()))
+}
+
+pub(super) fn print_record(
+    out: &mut dyn Write,
+    shard: ShardId,
+    record: &Record<'_>,
+    wanted: &Options,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    if wanted.holds(record.time_ms, record.touches) {
+        let frame = Frame { term: record.term, first: record.first, txn: record.txn };
+        let shown = Shown {
+            shard,
+            lsn: record.lsn,
+            time_ms: record.time_ms,
+            touches: record.touches,
+            body: Bytes::copy_from_slice(record.body),
+            frame: Some(frame),
+        };
+        let line = line::record(&shown, wanted.shown_bytes())?;
+        writeln!(out, "{line}")?;
+    }
+    Ok(())
 }
 
 impl Options {

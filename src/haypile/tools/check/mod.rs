@@ -7,6 +7,7 @@
 pub mod log;
 mod report;
 
+use crate::failure::failed_with;
 use crate::server::datadir::DataDir;
 use clap::Parser;
 use haypile_base::slot::{ShardId, set};
@@ -69,10 +70,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     }
     match written {
         // A reader that closes its end early, as `head` does, is no error.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            eprintln!("haypile: {error}");
-            ExitCode::from(2)
-        }
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => failed_with(2, error),
         _ if damaged => ExitCode::FAILURE,
         _ => ExitCode::SUCCESS,
     }

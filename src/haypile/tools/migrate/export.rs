@@ -1,11 +1,13 @@
 //! `haypile export`: writes a snapshot of a node to an RDB file. It asks for the snapshot as a Redis replica would.
 
 use super::target::node::NodeOptions;
+use crate::failure::failed;
 use clap::Parser;
 use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
 use dial::stream::Stream;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_base::util::progress::Progress;
 use haypile_commands::types::dump::Reader;
 use haypile_replication::to_redis::rdb_file::NOTE_WITHOUT_TIMES;
@@ -80,10 +82,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             println!("{}: {bytes} bytes{part}", file.display());
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            eprintln!("haypile: {why}");
-            ExitCode::FAILURE
-        }
+        Err(why) => failed(why),
     }
 }
 
@@ -121,10 +120,7 @@ fn export(from: &Server, to: &Path, reader: For, partial: bool) -> Result<(u64, 
 }
 
 fn refuse_other_file(path: &Path) -> io::Result<()> {
-    let is_file = match fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?.is_file(),
-    };
+    let Some(is_file) = if_there(fs::metadata(path))?.map(|found| found.is_file()) else { return Ok(()) };
     let mut start = Vec::new();
     if is_file {
         File::open(path)?.take(RDB_START_BYTES).read_to_end(&mut start)?;
@@ -142,8 +138,7 @@ fn refuse_other_file(path: &Path) -> io::Result<()> {
 
 /// False also if the server does not answer the question.
 pub(crate) fn is_sharded(server: &Server) -> bool {
-    let asked =
-        server.client(SILENCE_MAX).and_then(|mut client| client.ask(&["CONFIG", "GET", "instance-mode"]));
+    let asked = server.ask_once(SILENCE_MAX, &["CONFIG", "GET", "instance-mode"]);
     asked.is_ok_and(|mode| mode.items().get(1).is_some_and(|mode| mode.text() == "sharding"))
 }
 

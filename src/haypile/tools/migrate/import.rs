@@ -8,14 +8,15 @@ use super::source::pika::dump;
 use super::target::expiry;
 use super::target::loader::Loader;
 use super::target::node::NodeOptions;
+use crate::failure::failed;
 use clap::Parser;
 use dial::access::Server;
 use dial::client::Failure;
+use haypile_base::util::files::at_path;
 use haypile_base::util::progress::{self, Progress};
 use haypile_cluster::view::{Now, View};
 use haypile_replication::from_redis::rdb::is_rdb;
 use std::ffi::OsString;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
@@ -69,13 +70,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             databases => import_pika(&databases, address, first_type, reads_alone, None).map(say),
         }
     });
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("haypile: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    done.map_or_else(failed, |()| ExitCode::SUCCESS)
 }
 
 /// Loads the dump of a Pika into a cluster, and then replicates the Pika's writes. `pika` is its address for clients
@@ -160,12 +155,11 @@ fn import_pika(
 
 fn import(from: &Path, to: &Server, skips: bool) -> Result<Counts, String> {
     let files = if from.is_dir() { aof::files_of(from)? } else { vec![from.to_owned()] };
-    let sizes =
-        files.iter().map(|file| file.metadata().map(|of| of.len()).map_err(|error| file_error(file, &error)));
+    let sizes = files.iter().map(|file| file.metadata().map(|of| of.len()).map_err(at_path(file)));
     let total_bytes = sizes.sum::<Result<u64, String>>()?;
     let mut source = FileReader::new(Progress::new("import", Some(total_bytes)));
     source.open(&files[0])?;
-    let is_log = from.is_dir() || aof::is_aof(source.peek().map_err(|why| file_error(&files[0], &why))?);
+    let is_log = from.is_dir() || aof::is_aof(source.peek().map_err(at_path(&files[0]))?);
     let mut load_all = || {
         let (mut loader, mut counts) = (Loader::new(to)?, Counts::default());
         for (at, file) in files.iter().enumerate() {
@@ -174,7 +168,7 @@ fn import(from: &Path, to: &Server, skips: bool) -> Result<Counts, String> {
             }
             let is_last = at + 1 == files.len();
             let loaded = load_file(&mut source, file, &mut loader, &mut counts, skips, is_log, is_last);
-            loaded.map_err(|why| format!("{}: {why}", file.display()))?;
+            loaded.map_err(at_path(file))?;
         }
         Ok(counts)
     };
@@ -213,8 +207,4 @@ fn load_file(
         )),
         _ => Ok(()),
     }
-}
-
-fn file_error(file: &Path, error: &dyn fmt::Display) -> String {
-    format!("{}: {error}", file.display())
 }

@@ -1,4 +1,4 @@
-//! Moves data into haypile and out of it: `haypile import`, `haypile export` and `haypile cluster import`.
+//! Moves data into haypile and out of it: `haypile import`, `haypile export`, and the same of `haypile cluster`.
 //!
 //! These tools are clients of a node or a cluster. They must not know how a node stores or produces what goes over the
 //! connection. From the bottom up:
@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `target` | sends commands to a node or a cluster |
 //! | `source` | reads the files of a Redis, a running Redis, or a Pika |
-//! | `counts`, `operator` | the summary of an import; signals, and reports of problems |
+//! | `counts` | the summary of an import |
 //! | `pika_sync` | replicates a running Pika into a node or a cluster |
-//! | `import`, `export`, `cluster_import` | the commands |
+//! | `compare`, `libraries` | whether a key is the same on both sides; the functions of a server |
+//! | `mirror` | keeps a cluster equal to a Redis Cluster, or a Redis equal to a cluster |
+//! | `import`, `export`, `cluster_import`, `cluster_export` | the commands |
 //!
 //! Each source resumes in its own way. Files are loaded again from their start. A Pika resends its binlog from the
 //! positions that the target has stored. A Redis continues its stream while the import runs, and sends a new snapshot
@@ -46,14 +48,17 @@
 //! the source. It reads the offset of the stream in the same transaction (`source/redis/client.rs`). So it knows which
 //! commands of the stream the value already contains, and skips them.
 //!
-//! Before the clients switch (`cluster_import/cutover.rs`), all keys are compared (`cluster_import/compare.rs`), and those
+//! Before the clients switch (`cluster_import/cutover.rs`), all keys are compared (`compare.rs`), and those
 //! that only the cluster has are removed (`cluster_import/stale_keys.rs`).
 
+pub mod cluster_export;
 pub mod cluster_import;
+mod compare;
 mod counts;
 pub mod export;
 pub mod import;
-mod operator;
+mod libraries;
+mod mirror;
 mod pika_sync;
 mod source;
 mod target;

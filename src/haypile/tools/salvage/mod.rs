@@ -3,6 +3,7 @@
 mod log;
 mod running;
 
+use crate::failure::failed;
 use clap::Parser;
 use dial::access::Named;
 use std::ffi::OsString;
@@ -39,8 +40,5 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Some(dir) => log::salvage(&dir, yes, accept_torn).map_err(|error| error.to_string()),
         None => server.server().and_then(|server| running::salvage(&server, !no_scrub, yes)),
     };
-    salvaged.unwrap_or_else(|why| {
-        eprintln!("haypile: {why}");
-        ExitCode::FAILURE
-    })
+    salvaged.unwrap_or_else(failed)
 }

@@ -1,15 +1,18 @@
 //! `haypile top`: shows the cores, shards, commands and slow commands of a running server live in a terminal.
 //!
-//! Uses INFO and SLOWLOG like any client, so it works from another machine. Must not know the server's
+//! Uses INFO, SLOWLOG and HAYPILE-TOP like any client, so it works from another machine. Must not know the server's
 //! internals.
 
+mod keys;
 mod screen;
 pub mod snapshot;
 
 use super::watching::Watching;
+use crate::failure::failed;
 use clap::Parser;
 use dial::access::Named;
 use dial::client::{Failure, Reply};
+use haypile_base::limits::hot_keys::RECORDING_MAX_MS;
 use screen::Change;
 use snapshot::{Slow, Snapshot};
 use std::ffi::OsString;
@@ -24,6 +27,10 @@ use std::time::{Duration, Instant};
 pub struct Options {
     #[command(flatten)]
     server: Named,
+    /// Show the busiest keys, clients, users and tables of the server or its whole cluster instead. Commands take more
+    /// CPU meanwhile.
+    #[arg(long)]
+    keys: bool,
     /// Seconds between updates.
     #[arg(long, default_value_t = 1.0)]
     interval_s: f64,
@@ -36,17 +43,11 @@ pub struct Options {
 
 /// Number of slow commands shown.
 const SLOW_SHOWN: usize = 8;
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const ANSWER_WAIT: Duration = Duration::from_millis(RECORDING_MAX_MS + 10_000);
 
 /// Runs `haypile top` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    match watch(&Options::parse_from(args)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("haypile: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    watch(&Options::parse_from(args)).map_or_else(failed, |()| ExitCode::SUCCESS)
 }
 
 fn watch(options: &Options) -> Result<(), String> {
@@ -54,18 +55,39 @@ fn watch(options: &Options) -> Result<(), String> {
     let address = server.to_string();
     let failed = |why: Failure| format!("{address}: {why}");
     let mut server = Watching::connect(&server, ANSWER_WAIT).map_err(failed)?;
-    let interval = Duration::from_secs_f64(options.interval_s.clamp(0.1, 3600.0));
+    let interval = Duration::try_from_secs_f64(options.interval_s.clamp(0.1, 3600.0))
+        .map_err(|_| "--interval-s must be a number".to_owned())?;
     let live = io::stdout().is_terminal() && !options.once;
+    let height = || if live { terminal_height() } else { usize::MAX };
+    if options.keys {
+        let duration_ms = (interval.as_millis() as u64).min(RECORDING_MAX_MS);
+        let mut next = Instant::now();
+        return show(live, || {
+            sleep(next.saturating_duration_since(Instant::now()));
+            next = Instant::now() + interval;
+            let json =
+                server.ask(&["HAYPILE-TOP", "CLUSTER", &duration_ms.to_string()]).map_err(failed)?.text();
+            let rankings = serde_json::from_str(&json).map_err(|error| format!("{address}: {error}"))?;
+            Ok(keys::draw(&address, &rankings, duration_ms as f64 / 1000.0, height()))
+        });
+    }
     let (mut before, mut at) = (take_snapshot(&mut server).map_err(failed)?, Instant::now());
-    loop {
+    show(live, || {
         sleep(interval);
         let now = take_snapshot(&mut server).map_err(failed)?;
         let slow = slow(&mut server).map_err(failed)?;
         let change = Change { before: &before, now: &now, elapsed_s: at.elapsed().as_secs_f64() };
-        let height = if live { terminal_height() } else { usize::MAX };
-        let text = screen::draw(&address, &change, &slow, height);
+        let text = screen::draw(&address, &change, &slow, height());
         (before, at) = (now, Instant::now());
-        let text = if live { over_the_last(&text, height) } else { text };
+        Ok(text)
+    })
+}
+
+/// Prints one screen, or if `live` one after the other.
+fn show(live: bool, mut next: impl FnMut() -> Result<String, String>) -> Result<(), String> {
+    loop {
+        let text = next()?;
+        let text = if live { over_the_last(&text, terminal_height()) } else { text };
         match io::stdout().lock().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(error.to_string()),
             Err(_) => return Ok(()),
@@ -99,7 +121,9 @@ fn slow(server: &mut Watching<'_>) -> Result<Vec<Slow>, Failure> {
     let stages = server.ask(&["SLOWLOG", "STAGES", &(2 * SLOW_SHOWN).to_string()])?;
     let stage_of = |id: &Reply| {
         let of = stages.items().iter().map(Reply::items).find(|stage| stage.first() == Some(id));
-        of.and_then(|stage| stage.get(2)).map_or_else(String::new, Reply::text)
+        // The cause of a wait says more than its stage.
+        of.and_then(|stage| stage.iter().skip(2).take(2).map(Reply::text).rfind(|word| !word.is_empty()))
+            .unwrap_or_default()
     };
     let slow = |entry: &Reply| match entry.items() {
         [id, at_s, micros, words, addr, ..] => {

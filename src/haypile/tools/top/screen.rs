@@ -202,7 +202,7 @@ fn difference(before: &Parts, now: &Parts, name: &str) -> f64 {
     (now.get(name) - before.get(name)).max(0.0)
 }
 
-fn count(number: f64) -> String {
+pub(super) fn count(number: f64) -> String {
     match number {
         0.0..10_000.0 => format!("{number:.0}"),
         10_000.0..10_000_000.0 => format!("{:.1}k", number / 1e3),
@@ -223,7 +223,7 @@ fn short_size(bytes: f64) -> String {
     format!("{size:.decimals$}{unit}")
 }
 
-fn micros(micros: f64) -> String {
+pub(super) fn micros(micros: f64) -> String {
     match micros {
         0.0..10_000.0 => format!("{micros:.0} us"),
         10_000.0..1_000_000.0 => format!("{:.1} ms", micros / 1e3),

@@ -8,6 +8,7 @@ mod device;
 mod kernel;
 mod limit;
 
+use crate::failure::failed;
 use clap::Parser;
 use haypile_base::config::DataDirs;
 use haypile_storage::disks;
@@ -96,10 +97,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("haypile: {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => failed(error),
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct Socket {
     pub receive_over: bool,
     pub eof_reported: bool,
     pub error_reported: bool,
+    /// The ring's count of receives when this socket last brought more than a small request.
+    pub last_filled: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +69,7 @@ impl Socket {
             receive_over: false,
             eof_reported: false,
             error_reported: false,
+            last_filled: 0,
         }
     }
 

@@ -4,6 +4,7 @@
 use super::Location;
 use crate::archive::names;
 use futures_util::TryFutureExt;
+use haypile_base::util::files::remove_if_there;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -20,24 +21,38 @@ struct Listed {
 impl Location {
     /// The names of the archive's objects below `prefix`, sorted, with their sizes.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, String> {
-        Ok(self.listed(prefix).await?.into_iter().map(|of| (of.name, of.bytes)).collect())
+        self.list_where(prefix, names::is_own).await
+    }
+
+    /// The same for objects with other names than those of a node's archive, directly below `prefix`.
+    pub async fn list_where(
+        &self,
+        prefix: &str,
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<Vec<(String, u64)>, String> {
+        Ok(self.listed(prefix, is_wanted).await?.into_iter().map(|of| (of.name, of.bytes)).collect())
     }
 
     /// The same with the times when they were written, by the store's clock: seconds since the epoch.
     pub async fn list_times(&self, prefix: &str) -> Result<Vec<(String, i64)>, String> {
-        Ok(self.listed(prefix).await?.into_iter().map(|of| (of.name, of.time_s)).collect())
+        Ok(self.listed(prefix, names::is_own).await?.into_iter().map(|of| (of.name, of.time_s)).collect())
     }
 
-    async fn listed(&self, prefix: &str) -> Result<Vec<Listed>, String> {
+    async fn listed(&self, prefix: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Listed>, String> {
         let mut all = match &self.bucket {
-            Some(bucket) => self.list_bucket(&bucket.store, prefix).await?,
-            None => self.list_directory(prefix, names::is_own).await?,
+            Some(bucket) => self.list_bucket(&bucket.store, prefix, is_wanted).await?,
+            None => self.list_directory(prefix, is_wanted).await?,
         };
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }
 
-    async fn list_bucket(&self, store: &dyn PaginatedListStore, prefix: &str) -> Result<Vec<Listed>, String> {
+    async fn list_bucket(
+        &self,
+        store: &dyn PaginatedListStore,
+        prefix: &str,
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<Vec<Listed>, String> {
         let (below, mut page_token, mut all) = (format!("{}/", self.name(prefix)), None, Vec::new());
         loop {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
@@ -45,7 +60,7 @@ impl Location {
             let page = self.retry(prefix, || list().map_err(|error| self.failure(error))).await;
             let page = page.map_err(self.at(prefix))?;
             all.extend(page.result.objects.iter().filter_map(|of| {
-                let name = self.own_name(of.location.as_ref())?.to_owned();
+                let name = self.name_of(of.location.as_ref()).filter(|name| is_wanted(name))?.to_owned();
                 Some(Listed { name, bytes: of.size, time_s: of.last_modified.timestamp() })
             }));
             page_token = page.page_token.filter(|token| !token.is_empty());
@@ -57,11 +72,14 @@ impl Location {
 
     /// The name of the archive's object that has this key in the bucket.
     pub(super) fn own_name<'k>(&self, key: &'k str) -> Option<&'k str> {
-        let name = match self.root.as_ref() {
-            "" => key,
-            root => key.strip_prefix(root)?.strip_prefix('/')?,
-        };
-        names::is_own(name).then_some(name)
+        self.name_of(key).filter(|name| names::is_own(name))
+    }
+
+    fn name_of<'k>(&self, key: &'k str) -> Option<&'k str> {
+        match self.root.as_ref() {
+            "" => Some(key),
+            root => key.strip_prefix(root)?.strip_prefix('/'),
+        }
     }
 
     async fn list_directory(&self, prefix: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Listed>, String> {
@@ -80,10 +98,7 @@ impl Location {
         let mut files = self.list_directory("", is_temporary).await?;
         files.retain(|file| names.contains(&file.name.split(['/', '#']).next().unwrap_or_default()));
         let files: Vec<String> = files.iter().map(|file| format!("{self}/{}", file.name)).collect();
-        let remove = |path: String| match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{path}: {error}")),
-            _ => Ok(()),
-        };
+        let remove = |path: String| remove_if_there(&path).map_err(|error| format!("{path}: {error}"));
         let removed = tokio::task::spawn_blocking(move || files.into_iter().try_for_each(remove)).await;
         removed.map_err(|error| error.to_string())?
     }

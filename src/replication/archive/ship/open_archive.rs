@@ -10,6 +10,7 @@ use crate::archive::owner::Owner;
 use crate::archive::settings::Versions;
 use crate::archive::status::Activity;
 use haypile_base::clock::now_ms;
+use haypile_base::invariant;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub(super) struct OpenArchive {
     pub least_ms: Cell<u64>,
     /// The end that the archive reports.
     pub until_ms: Cell<u64>,
+    /// `least_ms` when that end was reported.
+    reported_least_ms: Cell<u64>,
     /// The size of the last base, and of the log that was sent since.
     pub base_bytes: Cell<u64>,
     pub log_bytes: Cell<u64>,
@@ -63,6 +66,7 @@ impl OpenArchive {
         OpenArchive {
             data_files: DataFiles::new(shipper.published.disks.clone()),
             oldest_ms: Cell::new(0),
+            reported_least_ms: least_ms.clone(),
             location,
             shipper,
             settings,
@@ -83,19 +87,28 @@ impl OpenArchive {
         loop {
             let linked =
                 self.shipper.links().try_for_each(|links| links.add()).map_err(|error| error.to_string());
-            let bounded = linked.and_then(|()| self.bound_backlog()).and_then(|()| self.check_clock());
+            let bounded =
+                linked.and_then(|()| self.bound_backlog()).and_then(|()| self.check_clock(now_ms()));
             self.shipper.status.note(Activity::Links, bounded);
             sleep(LINK_EVERY).await;
         }
     }
 
     /// If the clock was set back, moments are found again from a new base on.
-    pub(super) fn check_clock(&self) -> Result<(), String> {
-        let now_ms = now_ms();
-        match self.seen_ms.replace(now_ms) > now_ms + CLOCK_STEP_MS {
-            true => self.shipper.want_base(),
-            false => Ok(()),
-        }
+    pub(super) fn check_clock(&self, now_ms: u64) -> Result<(), String> {
+        note_time(&self.seen_ms, now_ms, || self.shipper.want_base())
+    }
+
+    /// The archive now reports this end, which was chosen under this `least_ms`.
+    pub(super) fn note_until(&self, time_ms: u64, least_ms: u64) {
+        let before_ms = self.until_ms.replace(time_ms);
+        let has_new_base = self.reported_least_ms.replace(least_ms) != least_ms;
+        // Several small steps of the clock can add up.
+        invariant!(
+            has_new_base || before_ms <= time_ms + 5 * CLOCK_STEP_MS,
+            "the archive's end falls from {before_ms} to {time_ms} only with a new base"
+        );
+        self.shipper.status.lock().until_ms = time_ms;
     }
 
     /// If too much of the log waits, the archive has to go on from a new base.
@@ -127,5 +140,32 @@ impl OpenArchive {
     pub(super) fn has_linked_logs(&self) -> Result<bool, String> {
         let empty: Result<Vec<bool>, _> = self.shipper.links().map(|links| links.is_empty()).collect();
         Ok(!empty.map_err(|error| error.to_string())?.contains(&true))
+    }
+}
+
+/// A step back is noticed again and again until the request for a base is stored, which a full disk may prevent.
+fn note_time(
+    seen_ms: &Cell<u64>,
+    now_ms: u64,
+    want_base: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
+    if seen_ms.get() > now_ms + CLOCK_STEP_MS {
+        want_base()?;
+    }
+    seen_ms.set(now_ms);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_set_back_is_remembered_until_a_base_is_requested() {
+        let (seen_ms, full) = (Cell::new(60_000), || Err("the disk is full".to_owned()));
+        assert!(note_time(&seen_ms, 10_000, full).is_err());
+        assert!(note_time(&seen_ms, 10_100, full).is_err());
+        assert_eq!(note_time(&seen_ms, 10_200, || Ok(())), Ok(()));
+        assert_eq!(note_time(&seen_ms, 10_300, full), Ok(()));
     }
 }

@@ -6,10 +6,10 @@ use crate::archive::owner::Owner;
 use crate::archive::status::Activity;
 use crate::archive::{Until, bases, names};
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_storage::binlog::Lsn;
 use std::convert::Infallible;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 use tokio::time::sleep;
 
@@ -27,10 +27,7 @@ pub fn close(data_dir: &Path) -> Result<(), String> {
 }
 
 fn read_if_there(file: &Path) -> Result<String, String> {
-    match fs::read_to_string(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        read => read.map_err(|error| format!("{}: {error}", file.display())),
-    }
+    Ok(if_there(fs::read_to_string(file)).map_err(at_path(file))?.unwrap_or_default())
 }
 
 fn write(file: &Path, text: &str) -> Result<(), String> {

@@ -7,9 +7,10 @@ use crate::archive::names::{self, PieceName};
 use crate::archive::salvaged;
 use crate::archive::status::Activity;
 use haypile_base::clock::now_ms;
+use haypile_base::invariant;
+use haypile_base::util::files::{at_path, if_there};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -79,12 +80,7 @@ impl OpenArchive {
         self.is_ours().await?;
         let [wanted, begun] = self.shipper.base_files();
         // A base that is requested from here on is not satisfied by this one.
-        match fs::rename(&wanted, &begun) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(format!("{}: {error}", wanted.display()));
-            }
-            _ => {}
-        }
+        if_there(fs::rename(&wanted, &begun)).map_err(at_path(&wanted))?;
         let outdated = self.settings.ahead_of_clock(&self.location).await?;
         let (answer, answered) = oneshot::channel();
         self.shipper
@@ -130,6 +126,7 @@ impl OpenArchive {
             self.data_files.trust_only(&[]);
         }
         let base = bases::send(&self.location, dir, outdated, &self.data_files).await?;
+        invariant!(base.logs.len() == self.shipper.shards().count(), "a base names the start of every log");
         self.oldest_ms.set(oldest_ms);
         Ok(base)
     }

@@ -6,6 +6,7 @@ use crate::archive::logs::LogCopy;
 use crate::archive::status::Activity;
 use crate::archive::{Until, names};
 use haypile_base::clock::now_ms;
+use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{LogError, Lsn};
 use std::time::{Duration, Instant};
@@ -58,12 +59,13 @@ impl OpenArchive {
         self.is_ours().await?;
         // A segment may be new since a moment.
         self.shipper.links().try_for_each(|links| links.add()).map_err(|error| error.to_string())?;
-        self.check_clock()?;
         let (least_ms, now_ms) = (self.least_ms.get(), now_ms());
+        self.check_clock(now_ms)?;
         let time_ms = now_ms.saturating_sub(late.as_millis() as u64).max(least_ms.min(now_ms));
-        let ends: Vec<Lsn> = self.shipper.shards().map(|shard| self.shipper.published.upto(shard)).collect();
+        let written: Vec<Lsn> =
+            self.shipper.shards().map(|shard| self.shipper.published.upto(shard)).collect();
         self.settings.send(&self.location).await?;
-        self.on_disk(&ends).await?;
+        self.on_disk(&written).await?;
         let mut ends = Vec::new();
         for (shard, log) in self.shipper.shards().zip(logs) {
             let upto = self.shipper.stable_lsns.upto(shard);
@@ -75,6 +77,14 @@ impl OpenArchive {
                 self.leave_segment(shard, &damage).await;
             }
             sent?;
+            invariant!(
+                upto >= written[ends.len()],
+                "the archive has all that {shard:?} wrote before its end"
+            );
+            invariant!(
+                upto <= self.shipper.stable_lsns.upto(shard),
+                "no crash takes back {upto:?} of {shard:?}"
+            );
             ends.push(upto.0);
         }
         if !self.has_linked_logs()? {
@@ -94,8 +104,7 @@ impl OpenArchive {
         // Sending may have taken long.
         self.is_ours().await?;
         self.location.put(names::UNTIL, until).await?;
-        self.until_ms.set(time_ms);
-        self.shipper.status.lock().until_ms = time_ms;
+        self.note_until(time_ms, least_ms);
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! than another replica that has it. Marks make replicas comparable: each has everything up to the last mark
 //! that it has reached. This file does not know the streams.
 
+use haypile_base::invariant;
 use haypile_base::limits::REPLICA_MARKS_MAX;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::Lsn;
@@ -38,6 +39,12 @@ impl Marks {
             (self.count, self.reached) = (self.count + 1, mark);
         }
         self.count == count
+    }
+
+    pub fn check(&self, shard: ShardId, published: Lsn) {
+        let open = self.open.iter().map(|mark| mark[usize::from(shard.0)]);
+        let all = [self.reached(shard)].into_iter().chain(open).chain([published]);
+        invariant!(all.is_sorted(), "the marks of {shard:?} rise, and stay within {published:?}");
     }
 
     pub fn reached(&self, shard: ShardId) -> Lsn {

@@ -16,9 +16,11 @@ use crate::protocol::diverged::DivergedSlot;
 use crate::protocol::handshake::Subscriber;
 use crate::protocol::stream::Stream;
 use crate::protocol::wire::{Message, Record};
+use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::REPLICA_READ_BYTES;
 use haypile_base::slot::ShardId;
+use haypile_base::sometimes;
 use haypile_storage::binlog::{Participant, Txn};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
@@ -138,7 +140,7 @@ impl Primary {
 
     /// Once slots have diverged the link is about to end. Until then the replica is sent nothing more, since it
     /// would get transactions without their part in those slots.
-    fn has_diverged(&self) -> bool {
+    pub(super) fn has_diverged(&self) -> bool {
         matches!(self.settings.peer, Subscriber::Node { .. })
             && (self.diverged.any() || self.streams.iter().any(Stream::has_diverged))
     }
@@ -162,6 +164,7 @@ impl Primary {
             latest: self.latest_lsn((shard, front.lsn), of),
         };
         let missing = participants.iter().map(missing).collect();
+        sometimes!(TransactionSentInPieces);
         self.split_transactions.add(missing);
     }
 
@@ -195,6 +198,7 @@ impl Primary {
     fn send(&mut self, mut record: Record, participants: SmallVec<[ShardId; 4]>, actions: &mut Vec<Action>) {
         for shard in participants {
             let (coordinator, commit_lsn, stream) = (record.stream, record.lsn, self.stream(shard));
+            invariant!(coordinator < shard, "{coordinator:?} is the lowest shard of its transaction");
             let at = stream.find_participant(coordinator, commit_lsn).expect("`readiness` has found it");
             let participant = match at {
                 0 => {

@@ -9,6 +9,7 @@ use crate::protocol::plan::{self, CatchUp, LogCheck, Plan};
 use crate::protocol::position::{Position, Positions, SlotName, slot_position};
 use crate::protocol::stream::{OutgoingCopy, Phase};
 use crate::protocol::wire::Message;
+use haypile_base::invariant;
 use haypile_base::limits::{REPLICA_RECORDS_AGAIN, REPLICA_RECORDS_OF_NEW};
 use haypile_base::slot::{ShardId, set};
 use haypile_engine::scheduler::messages::SlotPosition;
@@ -72,6 +73,7 @@ impl Primary {
             let earlier = Lsn(plan.from.0.saturating_sub(REPLICA_RECORDS_AGAIN));
             plan.from = earlier.max(oldest).min(plan.from);
         }
+        invariant!(plan.from <= state_upto.next(), "{shard:?} skips no record after {state_upto:?}");
         let (stream, from) = (self.stream(shard), plan.from);
         (stream.next, stream.keep_from, stream.reported_keep_from) = (from, from, from);
         actions.push(Action::KeepLog { shard, from });
@@ -134,7 +136,13 @@ impl Primary {
         for slot in slots {
             let has = self.claims.get(&slot).copied().unwrap_or(unnamed);
             let earliest = Lsn(read_from.0.saturating_sub(of_new));
-            match plan::plan_slot(slot, has, own.get(slot), (log, upto), earliest) {
+            // An index beyond this node's position is left from records that it has dropped since.
+            let split = self.split_records.get(&slot).filter(|index| **index <= own.get(slot).index);
+            let plan = match has.zip(split) {
+                Some((has, split)) if keeps_data && has.index < *split => Plan::Copy,
+                _ => plan::plan_slot(slot, has, own.get(slot), (log, upto), earliest),
+            };
+            match plan {
                 Plan::UpToDate => shard_plan.continued += 1,
                 Plan::Records { lsn, proven } => {
                     let has = has.expect("a slot without a position is always copied");
@@ -161,6 +169,13 @@ impl Primary {
 
     fn start_stream(&mut self, shard: ShardId, plan: ShardPlan, actions: &mut Vec<Action>) {
         let ShardPlan { catch_up, from, copies, are_new, .. } = plan;
+        let is_capture = matches!(self.settings.peer, Subscriber::Capture(_));
+        let has_records = |slot| matches!(self.claims.get(slot), Some(Some(_)));
+        assert!(is_capture || !copies.iter().any(has_records), "no copy replaces records that are not saved");
+        invariant!(
+            !are_new || !copies.iter().any(|slot| self.claims.contains_key(slot)),
+            "only a replica that never had the slots may get an older snapshot"
+        );
         self.stream(shard).catch_up = Some(Box::new(catch_up));
         if copies.is_empty() {
             return self.flow(shard, from, actions);

@@ -7,6 +7,7 @@ use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
 use crate::protocol::position::{Position, SlotName};
 use crate::protocol::split::{self, SplitError};
 use crate::protocol::wire::{INCOMPLETE, Message, Record};
+use haypile_base::invariant;
 use haypile_base::limits::{REPLICA_MARKS_MAX, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
@@ -77,7 +78,7 @@ impl Replica {
             }
             Message::Together { begin } => self.receive_together(begin, actions)?,
             Message::Upto { stream, lsn } => self.stream(stream)?.pass(lsn)?,
-            Message::Beat { published, .. } => {
+            Message::Beat { published, .. } if self.phase == Phase::Running => {
                 if self.streams.iter().all(|stream| stream.next.is_some()) {
                     self.whole_at.get_or_insert_with(|| published.clone());
                 }
@@ -258,6 +259,11 @@ impl Replica {
             }
             let durable = self.durability.of(at, applied);
             if (applied, durable) != stream.acknowledged {
+                let before = stream.acknowledged;
+                invariant!(
+                    applied >= before.0 && durable >= before.1,
+                    "{id:?} does not take back {before:?}"
+                );
                 stream.acknowledged = (applied, durable);
                 actions.push(Action::Send(Message::Ack { stream: id, applied, durable }));
             }

@@ -175,6 +175,8 @@ impl World {
 
     /// A world in which only these slots are replicated. Only they must be equal in the end.
     pub fn of_slots(seed: u64, weather: Weather, shards: &[u16], wanted: Option<TableSlots>) -> World {
+        // The state machines check themselves after each event.
+        haypile_base::knobs::set("").unwrap();
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes: Vec<Node> = shards
             .iter()

@@ -5,6 +5,7 @@ use super::relocate::Hold;
 use crate::binlog::segment::{self, HEADER_BYTES};
 use crate::binlog::spare::{ReserveDone, ReserveJob, Spare};
 use crate::binlog::{LogError, LogOptions};
+use haypile_base::invariant;
 use std::collections::VecDeque;
 
 impl Writer {
@@ -39,6 +40,13 @@ impl Writer {
         if wanted == 0 && self.retired.is_empty() && !self.is_shortened || self.hold != Hold::Nothing {
             return None;
         }
+        invariant!(
+            self.retired
+                .iter()
+                .filter_map(|path| segment::first_of(path))
+                .all(|first| first < self.first_kept()),
+            "no segment that the log keeps is reused or removed"
+        );
         let number = self.spare_number;
         // The job names each of its spares with a number of its own; the next job must not use the same ones.
         self.spare_number += (self.retired.len() + wanted) as u64;

@@ -2,8 +2,8 @@
 //! is opened in a subdirectory, and moves home in the same way when the old one has closed. A marker says which counts.
 //! Both have the same entries when the marker changes.
 
-use super::small_files::{if_there, sync_dir};
 use crate::own_files::{self, is_of_store};
+use haypile_base::util::files::{remove_if_there, sync_dir};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -59,7 +59,7 @@ pub(super) fn fill(home: &Path, dir: &Path, from: &Path) -> io::Result<()> {
 
 pub(super) fn make_current(home: &Path, dir: &Path) -> io::Result<()> {
     match dir == home {
-        true => drop(if_there(fs::remove_file(home.join(MARKER)))?),
+        true => remove_if_there(home.join(MARKER))?,
         false => fs::File::create(home.join(MARKER))?.sync_all()?,
     }
     sync_dir(home)

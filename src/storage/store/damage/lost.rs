@@ -1,8 +1,10 @@
 //! The ranges of keys of which damage may have taken entries from a store.
 
-use super::small_files::{self, if_there, sync_dir, unknown};
+use super::small_files::{self, unknown};
 use crate::store::key::{Family, Generation, prefix, split_row_key};
+use haypile_base::invariant;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{if_there, sync_dir};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -152,6 +154,10 @@ impl SharedLost {
 
     pub fn set(&self, lost: Lost) {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        invariant!(
+            latest.ranges().fold(lost.clone(), |rest, range| rest.without(range)).is_empty(),
+            "the lost ranges of an open store only shrink"
+        );
         self.has_any.store(!lost.is_empty(), Ordering::Release);
         *latest = lost;
     }

@@ -3,7 +3,7 @@
 use super::blocks::{self, Handle, split_key};
 use super::lost::{Lost, LostRange, behind};
 use super::manifest::{ListedFile, Manifest};
-use super::small_files::{self, if_there, sync_dir, unknown};
+use super::small_files::{self, unknown};
 use super::system_copy::SystemCopy;
 use super::table::{DATA_BLOCK_MAX_BYTES, FileError, Table, verify_file};
 use super::table_writer::TableWriter;
@@ -12,6 +12,7 @@ use crate::store::block::{DELETION, VALUE};
 use crate::store::key::{Family, Generation, prefix};
 use crate::store::large_indexes::BLOOM_BITS_PER_KEY;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::{if_there, sync_dir};
 use rocksdb::{BlockBasedOptions, DB, InfoLogger, LogLevel, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

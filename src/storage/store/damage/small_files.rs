@@ -1,6 +1,7 @@
 //! Files with a list of byte strings and a checksum, and the encoding of their parts, which is RocksDB's too.
 
 use crate::store::varint;
+use haypile_base::util::files::if_there;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
@@ -45,15 +46,4 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let checked = bytes.split_last_chunk().filter(|(rest, sum)| crc32fast::hash(rest).to_be_bytes() == **sum);
     let (mut rest, _) = checked.ok_or_else(|| unknown(&path.to_string_lossy()))?;
     Ok(std::iter::from_fn(|| take_text(&mut rest).map(<[u8]>::to_vec)).collect())
-}
-
-pub(super) fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
-}
-
-pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
-    fs::File::open(dir)?.sync_all()
 }

@@ -1,19 +1,16 @@
 //! The SST files that RocksDB's errors have named. Any thread may meet such an error, mostly without knowing its store,
 //! so there is one list for the process.
 
+use haypile_base::util::locked;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// A file that is left out is named again by the next error.
 const SUSPECTS_MAX: usize = 1024;
 
 /// Texts that end with a directory, each with the number of a file in it.
 static SUSPECTS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
-
-fn all() -> MutexGuard<'static, BTreeSet<(String, u64)>> {
-    SUSPECTS.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The file that an error of RocksDB calls damaged or unreadable.
 fn named_by(error: &str) -> Option<(&str, u64)> {
@@ -33,7 +30,7 @@ pub fn note(error: &str) -> bool {
 }
 
 pub(super) fn add(dir: &str, number: u64) {
-    let mut all = all();
+    let mut all = locked(&SUSPECTS);
     if all.len() == SUSPECTS_MAX {
         all.pop_first();
     }
@@ -49,11 +46,11 @@ pub fn suspect_file(home: &Path, copy: &Path) {
 
 /// Whether a file at or below this directory waits to be verified.
 pub fn has_suspects(dir: &Path) -> bool {
-    all().iter().any(|(text, _)| text.contains(&*dir.to_string_lossy()))
+    locked(&SUSPECTS).iter().any(|(text, _)| text.contains(&*dir.to_string_lossy()))
 }
 
 /// Takes the numbers of those files.
 pub(super) fn take(dir: &Path) -> BTreeSet<u64> {
     let dir = dir.to_string_lossy();
-    all().extract_if(.., |(text, _)| text.contains(&*dir)).map(|(_, number)| number).collect()
+    locked(&SUSPECTS).extract_if(.., |(text, _)| text.contains(&*dir)).map(|(_, number)| number).collect()
 }

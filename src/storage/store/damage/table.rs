@@ -1,8 +1,8 @@
 //! Reads an SST file without RocksDB, which gives up at the first bad block and never verifies what it has cached.
 
 use super::blocks::{self, Handle, split_key};
-use super::sectors::{Sectors, WINDOW_BYTES};
 use super::small_files::unknown;
+use crate::sectors::{Sectors, WINDOW_BYTES};
 use crate::store::block::{BLOCK_END_BYTES, Block, KEY_END_BYTES, LZ4, PLAIN, ZSTD, checksum};
 use crate::store::options::TABLE_FORMAT;
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::shard::state::Shard;
 use haypile_storage::store::{Files, Generation};
 
 const STEPS: usize = 16;
-/// Unless writes wait for it, the next one begins only after so many times the duration of the last.
+/// Unless it is urgent, a compaction begins only after a pause of this many times the duration of the last one.
 const REST_FACTOR: u64 = 3;
 /// The pause while a reader keeps deleted data in the files.
 const READ_AGAIN_MS: u64 = 200;
@@ -26,7 +26,8 @@ struct Current {
     /// From `DataSizes::begin_compaction`.
     begun: u64,
     begun_ms: u64,
-    /// It replaces a guess, and keys are evicted for all that it leaves.
+    /// The compaction checks a guessed size. It must be thorough, because garbage that it leaves counts as data, and
+    /// keys would be evicted for that.
     ends_guess: bool,
     /// The flush that puts all earlier deletions into the files, and `Files::sequence` after it.
     flush: u64,
@@ -42,7 +43,7 @@ impl Compaction {
         monotonic_ms >= self.rested_ms
     }
 
-    /// Does nothing while another one is under way.
+    /// Does nothing while another compaction is under way.
     pub(super) fn begin(
         &mut self,
         of: Bounded,
@@ -103,7 +104,8 @@ impl Compaction {
         });
     }
 
-    /// A step has ended. If it is not done, a reader would have made it useless.
+    /// A step has ended. Without `is_done` it was skipped and is retried later, because an older snapshot would have
+    /// kept the deleted data in the files.
     pub fn stepped(&mut self, is_done: bool, sizes: &mut DataSizes, monotonic_ms: u64) {
         let current = self.current.as_mut().expect("it lasts as long as its steps");
         current.is_working = false;

@@ -43,7 +43,8 @@ pub struct DataSize {
     compacted_bytes: Option<u64>,
     /// How much of the estimate goes back to the first one, and may be deleted. 0 after such a compaction.
     guessed_bytes: u64,
-    /// Some of it was taken to be deleted, and the compaction that checks this has not begun.
+    /// `DataSizes::doubt` has assumed that a part of the first estimate is deleted data, and the compaction that checks
+    /// this has not begun.
     needs_check: bool,
 }
 
@@ -78,8 +79,8 @@ impl DataSize {
         self.changed_bytes.is_none_or(|bytes| bytes > self.file_bytes / 64)
     }
 
-    /// Whether more is deleted than RocksDB's own compactions leave, or the data has been replaced so often that garbage
-    /// may have gathered where they do not come.
+    /// Whether more is deleted than RocksDB's own compactions leave, or the data has been replaced so often that
+    /// garbage may have gathered where they do not come.
     pub fn is_doubtful(&self) -> bool {
         self.deleted_bytes > self.file_bytes / 3
             || self.changed_bytes.unwrap_or(self.ever_deleted_bytes) > 4 * self.file_bytes
@@ -97,8 +98,8 @@ impl DataSize {
         self.changed_bytes.iter_mut().for_each(|changed| *changed += bytes);
     }
 
-    /// `is_after_compaction`: the measurement began after `compacted_bytes` was set. `hidden_bytes`: a guess at what the
-    /// tombstones in the files hide.
+    /// `is_after_compaction`: the measurement began after `compacted_bytes` was set. `hidden_bytes`: a guess at what
+    /// the tombstones in the files hide.
     fn note_measured(&mut self, file_bytes: u64, hidden_bytes: u64, is_after_compaction: bool) {
         let freed_bytes = self.file_bytes.saturating_sub(file_bytes);
         (self.file_bytes, self.deleted_bytes) =
@@ -155,7 +156,8 @@ impl DataSizes {
         of.map_or(0, |table| shard.data.hot.memtable_bytes_of(self.generations(table)) as u64)
     }
 
-    /// Begins or ends the estimates, as there are bounds. `file_bytes` is the present size of the files.
+    /// Keeps an estimate for each bound, and drops those of removed bounds. `file_bytes` is the present size of the
+    /// files.
     pub(super) fn follow_bounds(&mut self, shard: &mut Shard, file_bytes: u64, context: &mut Context) {
         let bounds = &context.disk.node.table_bounds;
         if !context.disk.has_bounds() {
@@ -174,7 +176,7 @@ impl DataSizes {
             let is_own = |slot: &Slot| *context.map.role(table, *slot) == Role::Primary;
             let all = (0..context.map.slots()).map(|slot| Slot(slot as u16));
             shard.data.bounded_tables.set_replicated(table, all.map(|slot| !is_own(&slot)));
-            // What is deleted is not known by slot, so with other slots the estimate begins again.
+            // Deleted bytes are not tracked by slot, so the estimate starts over when the number of slots changes.
             let slots = context.map.placement().slots_of(shard.id).iter().filter(|slot| is_own(slot)).count();
             self.primary_slots.insert(table, slots);
             if before.get(&table) != Some(&slots) {

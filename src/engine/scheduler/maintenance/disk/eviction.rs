@@ -1,7 +1,8 @@
 //! Evicts keys, through the log like any deletion.
 //!
 //! As in Redis, keys are chosen from samples. The pool reads a sample from the files, the core ranks it by the policy,
-//! and the lowest of every `maxmemory-samples` keys go, if earlier samples agree. A key that is only in the memtable is never chosen.
+//! and the lowest of every `maxmemory-samples` keys go, if earlier samples agree. A key that is only in the memtable is
+//! never chosen.
 
 mod ages;
 mod runs;
@@ -15,7 +16,7 @@ use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
 use crate::shard::hot::{KnownRow, RowNameRef};
 use crate::shard::invariants::Uncached;
 use crate::shard::key_uses::Counted;
-use crate::shard::state::Shard;
+use crate::shard::state::{Shard, WriteKind};
 use ages::{Aged, Ages};
 use bytes::Bytes;
 use haypile_base::config::EvictionPolicy::{self, *};
@@ -23,12 +24,14 @@ use haypile_base::invariant;
 use haypile_base::limits::EXPIRE_BATCH;
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::effects::Origin;
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{Sample, SampledRow, StoreError};
 use runs::Runs;
 use std::collections::BTreeMap;
 
-/// After so many samples in a row without a key to evict, there is taken to be none. They are tried again after a pause.
+/// After this many samples in a row without a key to evict, the shard assumes that it has none, and goes on sampling
+/// only with pauses.
 const FRUITLESS_MAX: u32 = 16;
 const FRUITLESS_PAUSE_MS: u64 = 1000;
 
@@ -41,6 +44,10 @@ pub(super) fn counted(policy: EvictionPolicy) -> Option<Counted> {
     }
 }
 
+fn is_volatile(policy: EvictionPolicy) -> bool {
+    matches!(policy, VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl)
+}
+
 #[derive(Default)]
 pub struct Eviction {
     /// How many bytes are still to be evicted for each bound.
@@ -50,7 +57,7 @@ pub struct Eviction {
     sampling: Option<(Bounded, u64)>,
     candidates: Option<Candidates>,
     fruitless: BTreeMap<Bounded, Fruitless>,
-    /// Of the last samples, and the policy that has ranked them.
+    /// For each bound: the ages of the keys in the last samples, and the policy that has ranked them.
     ages: BTreeMap<Bounded, (EvictionPolicy, Ages)>,
 }
 
@@ -59,9 +66,9 @@ struct Candidates {
     of: Bounded,
     policy: EvictionPolicy,
     flushed_memtables: u64,
-    /// With their ranks, the lowest last.
+    /// The sampled rows with their ranks. The last has the lowest rank, and is evicted first.
     rows: Vec<(u64, SampledRow)>,
-    /// How many more of them may be evicted.
+    /// How many more of `rows` may be evicted before a new sample is needed.
     left: usize,
 }
 
@@ -74,8 +81,10 @@ struct Fruitless {
 impl Eviction {
     /// False if the policy evicts nothing, or the last samples had nothing that it may evict.
     pub(super) fn may_find(&self, of: Bounded, settings: &DiskSettings) -> bool {
-        settings.policy != NoEviction
-            && self.fruitless.get(&of).is_none_or(|tried| tried.samples < FRUITLESS_MAX)
+        // If any key would do and there is none, the estimate is probably stale, as after FLUSHDB. So many samples
+        // include pauses, in which the files are measured again.
+        let max = if is_volatile(settings.policy) { FRUITLESS_MAX } else { 4 * FRUITLESS_MAX };
+        settings.policy != NoEviction && self.fruitless.get(&of).is_none_or(|tried| tried.samples < max)
     }
 
     pub(super) fn want(&mut self, wanted: Vec<(Bounded, u64)>, bound: &DiskBound) {
@@ -115,7 +124,7 @@ impl Eviction {
         self.candidates = self.candidates.take().filter(is_valid);
         if let Some(from) = &mut self.candidates {
             for _ in 0..EXPIRE_BATCH {
-                if self.wanted[at].1 == 0 || shard.data.is_behind() || !shard.log_admits() {
+                if self.wanted[at].1 == 0 || !shard.may_write(WriteKind::DELETION) {
                     return;
                 }
                 let Some((rank, row)) = from.rows.pop().filter(|_| from.left > 0) else { break };
@@ -135,10 +144,7 @@ impl Eviction {
 
     fn sample(&mut self, of: Bounded, shard: &Shard, compression: f64, context: &mut Context) {
         self.sampling = Some((of, shard.data.hot.flushed_memtables()));
-        let is_volatile = matches!(
-            context.disk.settings.policy,
-            VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl
-        );
+        let is_volatile = is_volatile(context.disk.settings.policy);
         let (choice, files, id) = (self.runs.choose(of, shard, context), shard.data.store.files(), shard.id);
         context.jobs.read(false, move || JobResult::Upkeep {
             shard: id,
@@ -256,6 +262,11 @@ fn evict(shard: &mut Shard, row: &SampledRow, sampled_rank: u64, context: &mut C
     invariant!(
         may_be_evicted(shard, row, context),
         "only keys that exist and that the policy names are evicted"
+    );
+    invariant!(!is_record(&name), "no prepare record or decision is evicted");
+    invariant!(
+        !shard.is_paused && !shard.has_failed(),
+        "nothing is evicted from a shard that takes no writes"
     );
     // The caller knows the key's size, so the shard need neither look for its row nor estimate what it frees.
     let freed = shard.data.freed.take();

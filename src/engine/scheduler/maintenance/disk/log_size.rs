@@ -9,7 +9,7 @@ const MIB: u64 = 1 << 20;
 /// The size of the first segments, and the smallest one that the largest frame fits.
 const SEGMENT_FIRST_BYTES: u64 = 4 * MIB;
 const SEGMENT_MIN_BYTES: u64 = MIB;
-/// A segment is at most one part in so many of the data or the log, and of the shard's share of the disk.
+/// A segment grows to at most 1/N of the data or the log, whichever is larger, and of the shard's share of the disk.
 const PARTS_OF_WRITTEN: u64 = 8;
 const PARTS_OF_DISK: u64 = 32;
 /// Segments of another size cannot be reused, so they shrink only when they have been too large for this long.

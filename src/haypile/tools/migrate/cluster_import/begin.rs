@@ -1,6 +1,7 @@
 //! The start of an import: checks the sources, and empties the cluster of what an earlier attempt has left.
 
-use super::Options;
+use super::{Options, functions};
+use crate::tools::migrate::mirror::marker;
 use crate::tools::migrate::source::redis::client::{Info, RedisSource};
 use crate::tools::migrate::source::redis::codis;
 use crate::tools::migrate::target::by_key::KeyRouter;
@@ -14,7 +15,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// The key in the cluster's first table that names the running import.
-pub const KEY: &str = "haypile:import";
+pub const KEY: &str = marker::IMPORT;
 /// How long FLUSHALL is retried, which fails while the cluster elects a primary.
 const EMPTY_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -89,6 +90,10 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         let info = source.info().map_err(|why| format!("{}: {why}", source.server))?;
         let name = source.server.to_string();
         check(&info).map_err(|why| format!("{name} {why}"))?;
+        let marked = source.ask(&[b"EXISTS", marker::EXPORT.as_bytes()]);
+        if marked.map_err(|why| format!("{name}: {why}"))?.number() > 0 {
+            return Err(marker::unfinished(&name, marker::EXPORT));
+        }
         for db in info.databases().into_keys().filter(|db| !tables.contains(db)) {
             // The first command in a database adds its table.
             let added = router.ask(db, &[b"EXISTS", KEY.as_bytes()]);
@@ -100,6 +105,7 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         keys.push(info.databases().values().sum());
         sources.push(source);
     }
+    functions::examine(&mut sources, &mut router, options.replace);
     let marker = ImportMarker::new(&sources);
     empty(&mut router, &tables, &marker, options.replace)?;
     marker.write(&mut router)?;
@@ -117,8 +123,8 @@ fn check(info: &Info) -> Result<(), String> {
     if !field("pika_version").is_empty() {
         return Err("is a Pika: name it with --pika, and its dump with --dump".into());
     }
-    if [field("redis_mode"), field("server_mode")].contains(&"cluster") {
-        return Err("is of a Redis Cluster, which cannot be moved yet".into());
+    if info.is_redis_cluster() {
+        return Err("is of a Redis Cluster: name only one of its nodes, and no other server".into());
     }
     if field("role") != "master" {
         return Err(format!(
@@ -160,14 +166,14 @@ fn empty(
         }
         Some(before) => {
             return Err(format!(
-                "the cluster has keys of another import, from {}: --replace drops them",
+                "the cluster has keys of another import, from {}: --replace drops them in all tables",
                 before.from
             ));
         }
         None => {
             let key = readable(&key);
             return Err(format!(
-                "the cluster has keys, such as \"{key}\" in table {db}: --replace drops them"
+                "the cluster has keys, such as \"{key}\" in table {db}: --replace drops them in all tables"
             ));
         }
     }

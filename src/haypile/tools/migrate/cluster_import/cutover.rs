@@ -2,7 +2,8 @@
 //! switch to the cluster. Until then, the import can be abandoned without harm.
 
 use super::shared::{Comparison, Phase, SourceState};
-use super::{Import, POLL_EVERY, begin};
+use super::{Import, POLL_EVERY, begin, functions};
+use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::RedisSource;
 use crate::tools::migrate::source::redis::codis;
 use std::collections::BTreeMap;
@@ -24,20 +25,8 @@ const LAST_CHECK: Duration = Duration::from_secs(3);
 const QUIET: Duration = Duration::from_secs(3);
 const COMPARISONS_MAX: usize = 5;
 
-/// Why the import has not finished.
-pub enum Halt {
-    /// A signal has stopped it.
-    Stopped,
-    /// It cannot go on.
-    Failed(String),
-    /// A later attempt to finish may succeed.
-    NotNow(String),
-}
-
-impl Halt {
-    pub fn overtaken() -> Halt {
-        Halt::Failed(format!("another program imports into this cluster: it has changed {}", begin::KEY))
-    }
+pub fn overtaken() -> Ended {
+    Ended::Failed(format!("another program imports into this cluster: it has changed {}", begin::KEY))
 }
 
 /// Counters of events that may have lost or repeated writes: the epoch of the cluster's map, the lost connections to
@@ -45,7 +34,7 @@ impl Halt {
 type Disruptions = (u32, u64, u64);
 
 impl Import<'_> {
-    pub fn finish(&mut self) -> Result<(), Halt> {
+    pub fn finish(&mut self) -> Result<(), Ended> {
         let done = self.cut_over();
         if done.is_err() {
             self.unpause();
@@ -53,7 +42,7 @@ impl Import<'_> {
         done
     }
 
-    fn cut_over(&mut self) -> Result<(), Halt> {
+    fn cut_over(&mut self) -> Result<(), Ended> {
         let groups = self.ask_codis()?;
         if !groups.is_empty() {
             // When a key moves between groups, its deletion from the old group may arrive after its creation in the new
@@ -70,56 +59,57 @@ impl Import<'_> {
             println!("scripts have run meanwhile: comparing all keys again, while the clients' writes wait");
         }
         let compared = self.compare(true, until)?;
-        self.search_all(until).map_err(Halt::NotNow)?;
+        self.search_all(until).map_err(Ended::Lost)?;
         // Clients may have written meanwhile to a source that cannot pause writes.
         self.catch_up()?;
         if let Some(at) = self.writes().iter().zip(&writes).position(|(now, before)| now != before) {
-            return Err(Halt::NotNow(format!("clients still write to {}", self.reporter.address(at))));
+            return Err(Ended::Lost(format!("clients still write to {}", self.reporter.address(at))));
         }
         if self.disruptions()? != disruptions {
-            return Err(Halt::NotNow(
+            return Err(Ended::Lost(
                 "a node of the cluster was lost meanwhile, or an old server had to be copied again".into(),
             ));
         }
         if self.ask_codis()? != groups {
-            return Err(Halt::NotNow("the Codis has moved slots meanwhile".into()));
+            return Err(Ended::Lost("the Codis has moved slots meanwhile".into()));
         }
+        functions::copy(&mut self.sources, &mut self.router, self.options.replace);
         self.renew_pause()?;
-        pause(&mut self.sources, LAST_PAUSE).map_err(Halt::NotNow)?;
-        if !self.marker.remove(&mut self.router).map_err(Halt::NotNow)? {
-            return Err(Halt::overtaken());
+        pause(&mut self.sources, LAST_PAUSE).map_err(Ended::Lost)?;
+        if !self.marker.remove(&mut self.router).map_err(Ended::Lost)? {
+            return Err(overtaken());
         }
         self.print_summary(&compared, began.elapsed());
         Ok(())
     }
 
     /// Fails while Codis moves keys between groups. Returns the group of each slot.
-    fn ask_codis(&self) -> Result<BTreeMap<u32, u32>, Halt> {
+    fn ask_codis(&self) -> Result<BTreeMap<u32, u32>, Ended> {
         let Some(dashboard) = &self.options.codis else { return Ok(BTreeMap::new()) };
-        let (mut now, groups) = codis::primaries(dashboard).map_err(Halt::NotNow)?;
+        let (mut now, groups) = codis::primaries(dashboard).map_err(Ended::Lost)?;
         let mut before: Vec<String> = self.sources.iter().map(|source| source.server.to_string()).collect();
         now.sort_unstable();
         before.sort_unstable();
         match now == before {
             true => Ok(groups),
-            false => Err(Halt::Failed("the Codis has other primaries now: begin again".into())),
+            false => Err(Ended::Failed("the Codis has other primaries now: begin again".into())),
         }
     }
 
-    fn disruptions(&self) -> Result<Disruptions, Halt> {
-        let epoch = self.view.now().map_err(Halt::NotNow)?.epoch;
+    fn disruptions(&self) -> Result<Disruptions, Ended> {
+        let epoch = self.view.now().map_err(Ended::Lost)?.epoch;
         let losses = self.shared.losses.load(Ordering::Relaxed) + self.router.losses();
         Ok((epoch, losses, self.shared.all().map(|state| state.copies).sum()))
     }
 
     /// Compares all keys while clients keep writing, until one pass has had no disruption. Returns the counters of
     /// disruptions and of unclear commands from before that pass.
-    fn compare_all(&mut self) -> Result<(Disruptions, u64), Halt> {
+    fn compare_all(&mut self) -> Result<(Disruptions, u64), Ended> {
         for _ in 0..COMPARISONS_MAX {
             println!("comparing all keys; clients go on meanwhile");
             let (before, unclear) = (self.disruptions()?, self.unclear());
             let repaired: u64 = self.compare(false, None)?.iter().map(|(_, repaired)| repaired).sum();
-            let removed = self.search_all(None).map_err(Halt::NotNow)?;
+            let removed = self.search_all(None).map_err(Ended::Lost)?;
             if repaired + removed > 0 {
                 println!("{repaired} keys were copied again, {removed} removed");
             }
@@ -127,15 +117,15 @@ impl Import<'_> {
                 return Ok((before, unclear));
             }
         }
-        Err(Halt::NotNow("the cluster does not come to rest: `haypile cluster status` says why".into()))
+        Err(Ended::Lost("the cluster does not come to rest: `haypile cluster status` says why".into()))
     }
 
     /// Has the workers compare their keys. Returns for each source how many keys were compared, and how many were
     /// copied again.
-    fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Halt> {
+    fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Ended> {
         for at in 0..self.sources.len() {
             let info = self.sources[at].info();
-            let info = info.map_err(|why| Halt::NotNow(format!("{}: {why}", self.reporter.address(at))))?;
+            let info = info.map_err(|why| Ended::Lost(format!("{}: {why}", self.reporter.address(at))))?;
             let dbs: Vec<u32> = info.databases().into_keys().collect();
             self.shared.of(at).check = Some(Comparison::new(&dbs, is_last, until));
         }
@@ -154,12 +144,12 @@ impl Import<'_> {
             let Some(check) = check else { continue };
             if let Some(why) = check.failed {
                 let address = self.reporter.address(at);
-                return Err(Halt::NotNow(format!("keys of {address} cannot be compared: {why}")));
+                return Err(Ended::Lost(format!("keys of {address} cannot be compared: {why}")));
             }
             if !check.differing.is_empty() {
                 let names: Vec<String> = check.differing.iter().map(ToString::to_string).collect();
                 let address = self.reporter.address(at);
-                return Err(Halt::NotNow(format!("these keys of {address} differ: {}", names.join(", "))));
+                return Err(Ended::Lost(format!("these keys of {address} differ: {}", names.join(", "))));
             }
             compared.push((check.compared, check.repaired));
         }
@@ -167,7 +157,7 @@ impl Import<'_> {
     }
 
     /// Pauses the writes of all clients of the sources.
-    fn pause_writes(&mut self) -> Result<(), Halt> {
+    fn pause_writes(&mut self) -> Result<(), Ended> {
         // A pause of one millisecond shows which sources support it.
         let mut others = Vec::new();
         for (at, source) in self.sources.iter_mut().enumerate() {
@@ -192,8 +182,8 @@ impl Import<'_> {
         self.renew_pause()
     }
 
-    fn renew_pause(&mut self) -> Result<(), Halt> {
-        renew_pause(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)
+    fn renew_pause(&mut self) -> Result<(), Ended> {
+        renew_pause(&mut self.paused, &mut self.sources).map_err(Ended::Lost)
     }
 
     fn unpause(&mut self) {
@@ -206,10 +196,10 @@ impl Import<'_> {
     }
 
     /// Waits until the cluster has all that was written before the pause.
-    fn catch_up(&mut self) -> Result<(), Halt> {
+    fn catch_up(&mut self) -> Result<(), Ended> {
         let mut offsets = Vec::new();
         for source in &mut self.sources {
-            offsets.push(source.offset().map_err(|why| Halt::NotNow(format!("{}: {why}", source.server)))?);
+            offsets.push(source.offset().map_err(|why| Ended::Lost(format!("{}: {why}", source.server)))?);
         }
         let limit = Some(Instant::now() + CATCH_UP_WAIT);
         self.wait(limit, "the cluster is too far behind", |import| {
@@ -235,13 +225,13 @@ impl Import<'_> {
         limit: Option<Instant>,
         what: &str,
         mut holds: impl FnMut(&Self) -> bool,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Ended> {
         while !holds(self) {
             self.watch()?;
             if limit.is_some_and(|limit| Instant::now() > limit) {
-                return Err(Halt::NotNow(what.to_owned()));
+                return Err(Ended::Lost(what.to_owned()));
             }
-            keep_paused(&mut self.paused, &mut self.sources).map_err(Halt::NotNow)?;
+            keep_paused(&mut self.paused, &mut self.sources).map_err(Ended::Lost)?;
             sleep(POLL_EVERY);
         }
         Ok(())

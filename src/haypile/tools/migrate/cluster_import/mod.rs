@@ -1,5 +1,6 @@
 //! `haypile cluster import`: moves a running service into a cluster, while its clients keep using the old servers. The walk
-//! "A service that moves into a cluster" in `migrate` explains how. With `--pika`, it runs `pika_sync` instead.
+//! "A service that moves into a cluster" in `migrate` explains how. With `--pika`, it runs `pika_sync` instead, and for a
+//! Redis Cluster `mirror`.
 //!
 //! It is a client of both sides, and never writes to the old one. It must not know how a node runs commands, nor how a
 //! cluster chooses its primaries.
@@ -8,34 +9,34 @@
 //! |---|---|
 //! | `begin` | checks the sources, and empties the cluster |
 //! | `worker` | the thread that copies the keys and the writes of one source |
-//! | `compare` | whether a key is the same on both sides |
 //! | `stale_keys` | removes keys that only the cluster has |
+//! | `functions` | copies the function libraries |
 //! | `cutover` | the switch from the old servers to the cluster |
 //! | `report` | prints progress and problems |
 //! | `shared` | the state that the threads share |
 
 mod begin;
-mod compare;
 mod cutover;
+mod functions;
 mod report;
 mod shared;
 mod stale_keys;
 mod worker;
 
 use super::import::sync_into_cluster;
-use super::operator::stop_on_signal;
+use super::mirror::{self, Choices};
 use super::pika_sync::PikaSync;
+use super::source::link::Ended;
 use super::source::redis::client::RedisSource;
 use super::target::by_key::{DbKey, KeyRouter};
+use crate::tools::operator::{stop_on_signal, typed};
 use begin::{Begun, ImportMarker, KEY};
-use cutover::Halt;
 use dial::access::Server;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::view::View;
 use report::Reporter;
 use shared::{Phase, Shared, StopOnPanic};
 use stale_keys::StaleKeySearch;
-use std::io::{self, BufRead};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ const MARKER_CHECK_EVERY: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 pub struct Options {
     /// A Redis or Valkey whose keys are all to be imported: HOST:PORT, or a URL with rediss:// for TLS. Repeat it for
-    /// each server.
+    /// each server. Of a Redis Cluster, name any one node.
     #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["codis", "pika"])]
     from: Vec<String>,
     /// The dashboard of a Codis. The keys of all its groups are imported.
@@ -114,6 +115,14 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         sync_into_cluster(&sync, dump, options.first_type, &view)?;
         return Ok(ExitCode::SUCCESS);
     }
+    if let [address] = &options.from[..] {
+        let server = options.of.access.elsewhere(address, options.source_password.clone())?;
+        let info = RedisSource::new(server.clone()).info().map_err(|why| format!("{server}: {why}"))?;
+        if info.is_redis_cluster() {
+            let Options { replace, finish, skip_unsupported, .. } = *options;
+            return mirror::import(server, &options.of, Choices { replace, finish, skip_unsupported });
+        }
+    }
     let Begun { view, nodes, sources, marker, keys } = begin::begin(options)?;
     let shared = Shared::new(sources.len());
     stop_on_signal(&shared.stops)?;
@@ -150,21 +159,6 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     })
 }
 
-/// A flag that is set whenever the operator types `finish`.
-fn typed() -> Arc<AtomicBool> {
-    let typed = Arc::new(AtomicBool::new(false));
-    let heard = typed.clone();
-    // The thread waits for input until the process ends.
-    thread::spawn(move || {
-        for line in io::stdin().lock().lines().map_while(Result::ok) {
-            if line.trim() == "finish" {
-                heard.store(true, Ordering::Relaxed);
-            }
-        }
-    });
-    typed
-}
-
 impl Import<'_> {
     fn run(&mut self) -> Result<ExitCode, String> {
         let mut is_said = false;
@@ -172,15 +166,15 @@ impl Import<'_> {
             match self.step(&mut is_said) {
                 Ok(false) => sleep(POLL_EVERY),
                 Ok(true) => return Ok(ExitCode::SUCCESS),
-                Err(Halt::Stopped) => {
+                Err(Ended::Stopped) => {
                     println!(
                         "ended. Nothing has changed at the old servers; the same command begins again with a new copy"
                     );
                     return Ok(ExitCode::FAILURE);
                 }
-                Err(Halt::Failed(why)) => return Err(why),
-                Err(Halt::NotNow(why)) if self.options.finish => return Err(why),
-                Err(Halt::NotNow(why)) => {
+                Err(Ended::Failed(why)) => return Err(why),
+                Err(Ended::Lost(why)) if self.options.finish => return Err(why),
+                Err(Ended::Lost(why)) => {
                     println!(
                         "not finished: {why}\nNothing has changed for clients. Type finish to try again"
                     );
@@ -190,7 +184,7 @@ impl Import<'_> {
     }
 
     /// Returns true when the clients can switch to the cluster.
-    fn step(&mut self, is_said: &mut bool) -> Result<bool, Halt> {
+    fn step(&mut self, is_said: &mut bool) -> Result<bool, Ended> {
         self.watch()?;
         self.search();
         let is_wanted = self.options.finish || self.typed.load(Ordering::Relaxed);
@@ -211,9 +205,9 @@ impl Import<'_> {
     }
 
     /// Fails if the import cannot go on, and reports its progress.
-    fn watch(&mut self) -> Result<(), Halt> {
+    fn watch(&mut self) -> Result<(), Ended> {
         if self.shared.stops() {
-            return Err(Halt::Stopped);
+            return Err(Ended::Stopped);
         }
         for at in 0..self.sources.len() {
             let (failed, taken) = {
@@ -221,7 +215,7 @@ impl Import<'_> {
                 (state.failed.take(), state.taken.take())
             };
             if let Some(why) = failed {
-                return Err(Halt::Failed(format!("{}: {why}", self.sources[at].server)));
+                return Err(Ended::Failed(format!("{}: {why}", self.sources[at].server)));
             }
             if let Some(name) = taken {
                 self.check_taken(at, &name)?;
@@ -234,7 +228,7 @@ impl Import<'_> {
             if let Ok(there) = ImportMarker::read(&mut self.router)
                 && there.as_ref() != Some(&self.marker)
             {
-                return Err(Halt::overtaken());
+                return Err(cutover::overtaken());
             }
         }
         Ok(())
@@ -242,13 +236,13 @@ impl Import<'_> {
 
     /// Fails if another source has this key too. Otherwise the key was left by an earlier attempt, and has been
     /// replaced.
-    fn check_taken(&mut self, at: usize, name: &DbKey) -> Result<(), Halt> {
+    fn check_taken(&mut self, at: usize, name: &DbKey) -> Result<(), Ended> {
         let address = self.sources[at].server.to_string();
         let others = self.sources.iter_mut().enumerate().filter(|(other, _)| *other != at);
         for (_, source) in others {
             let has = source.has(name.db, &[&name.key]);
             if has.is_ok_and(|(has, _)| has[0]) {
-                return Err(Halt::Failed(format!("{address} and {} both have a key {name}", source.server)));
+                return Err(Ended::Failed(format!("{address} and {} both have a key {name}", source.server)));
             }
         }
         Ok(())

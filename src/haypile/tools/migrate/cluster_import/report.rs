@@ -1,7 +1,7 @@
 //! Prints the progress and the problems of an import.
 
 use super::shared::{Phase, Shared, SourceState};
-use crate::tools::migrate::operator::Problem;
+use crate::tools::operator::Problem;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

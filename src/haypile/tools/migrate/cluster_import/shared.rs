@@ -1,9 +1,10 @@
 //! The state that the main thread of an import shares with its workers.
 
 use crate::tools::migrate::target::by_key::DbKey;
+use haypile_base::util::locked;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -76,6 +77,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const LAST_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A comparison of all keys of a source with those of the cluster.
+#[derive(Default)]
 pub struct Comparison {
     /// Writes are paused, so a key that still differs after it was copied again is an error.
     pub is_last: bool,
@@ -102,12 +104,8 @@ impl Comparison {
             until,
             left: dbs.to_vec(),
             cursor: b"0".to_vec(),
-            compared: 0,
-            repaired: 0,
-            differing: Vec::new(),
-            stuck: None,
-            failed: None,
             is_done: dbs.is_empty(),
+            ..Comparison::default()
         }
     }
 
@@ -151,7 +149,7 @@ impl Shared {
 
     /// Locks the state of a source, which must be held only briefly.
     pub fn of(&self, source: usize) -> MutexGuard<'_, SourceState> {
-        self.sources[source].lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.sources[source])
     }
 
     pub fn all(&self) -> impl Iterator<Item = MutexGuard<'_, SourceState>> {

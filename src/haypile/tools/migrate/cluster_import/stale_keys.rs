@@ -6,9 +6,9 @@
 
 use super::cutover::keep_paused;
 use super::shared::Shared;
-use crate::tools::migrate::operator::Problem;
 use crate::tools::migrate::source::redis::client::{RedisSource, parse_scan};
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Needs, Step, StepFailure};
+use crate::tools::operator::Problem;
 use std::sync::PoisonError;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -5,8 +5,8 @@
 //! worker skips the stream's commands on that key up to there. Thus no write is lost or repeated, whatever was in
 //! flight when a node failed.
 
-use super::compare;
 use super::shared::{Phase, Shared, SourceState, StopOnPanic};
+use crate::tools::migrate::compare;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{
     KeyValue, RedisSource, SourceError, read_values, request_values,
@@ -15,7 +15,7 @@ use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::source::redis::link::RedisLink;
 use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, is_write};
 use crate::tools::migrate::source::{SKIP_OPTION, VALUE_MAX_BYTES};
-use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure};
+use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure, is_final};
 use haypile_base::clock::now_ms;
 use haypile_commands::types::dump::foreign;
 use haypile_replication::from_redis::Resume;
@@ -201,9 +201,8 @@ impl<'s> Worker<'s> {
             }
             Event::Key => self.take_key(&machine.key()),
             Event::Skipped => self.skip(machine.skipped())?,
-            Event::Function => {
-                self.remark("functions are not imported: load them at any node of the cluster")
-            }
+            // The cutover copies them, as they are then.
+            Event::Function => {}
             Event::Stream { .. } => {
                 self.apply_batch()?;
                 let mut state = self.state();
@@ -520,17 +519,4 @@ struct Page {
     repaired: u64,
     /// Keys that still differ after they were copied again.
     still: Vec<DbKey>,
-}
-
-/// Whether this error says that the cluster will never accept the value.
-fn is_final(why: &str) -> bool {
-    const FINAL: [&str; 6] = [
-        "ERR Bad data format",
-        "ERR DUMP payload",
-        "ERR string exceeds",
-        "ERR member name is longer",
-        "ERR key name is longer",
-        "ERR DB index is out of range",
-    ];
-    FINAL.iter().any(|text| why.contains(text))
 }

@@ -7,13 +7,13 @@ mod receiver;
 
 pub(super) use cluster::SAFE_AFTER;
 
-use super::operator::{Problem, stop_on_signal};
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
 use super::source::pika::dump::Database;
 use super::source::pika::link::PikaLink;
 use super::source::pika::position::BinlogPositions;
 use super::target::expiry::{EXPIRE_NOTHING_MS, RENEW_EVERY, repeat_during};
+use crate::tools::operator::{Problem, stop_on_signal};
 use cluster::ClusterReceiver;
 use dial::access::Server;
 use haypile_base::clock::now_ms;

@@ -16,7 +16,7 @@ const CONNECTIONS: usize = 4;
 const SPREAD_FROM: usize = 200;
 /// At most this much is sent before replies are read. A node may stop reading while its replies are not taken, so it
 /// must fit into the sockets' buffers.
-const SENT_BYTES: usize = 64 << 10;
+pub const SENT_BYTES: usize = 64 << 10;
 /// How long a reply may take: longer than a command waits for a new primary.
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
 /// A key whose TTL exceeds the duration of the round trip by this much still existed when its command ran.
@@ -75,6 +75,19 @@ pub enum StepFailure {
     Doubt(String),
     /// The key exists already.
     Taken,
+}
+
+/// Whether this error says that the cluster will never accept the value.
+pub fn is_final(why: &str) -> bool {
+    const FINAL: [&str; 6] = [
+        "ERR Bad data format",
+        "ERR DUMP payload",
+        "ERR string exceeds",
+        "ERR member name is longer",
+        "ERR key name is longer",
+        "ERR DB index is out of range",
+    ];
+    FINAL.iter().any(|text| why.contains(text))
 }
 
 pub struct KeyRouter(Vec<Connection>);

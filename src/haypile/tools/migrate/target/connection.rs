@@ -101,12 +101,16 @@ pub fn in_parallel<T: Sync, R: Send>(
     work: &[Work<T>],
     run: impl Fn(&mut Connection, &Work<T>) -> R + Sync,
 ) -> Vec<R> {
-    let mut busy = connections.iter_mut().zip(work).filter(|(_, work)| !work.is_empty());
-    let (own, run) = (busy.next(), &run);
+    let busy = connections.iter_mut().zip(work).filter(|(_, work)| !work.is_empty());
+    at_once(busy, |(connection, work)| run(connection, work))
+}
+
+/// Runs the first job on this thread, and each other one on a thread of its own.
+pub fn at_once<J: Send, R: Send>(mut jobs: impl Iterator<Item = J>, run: impl Fn(J) -> R + Sync) -> Vec<R> {
+    let (own, run) = (jobs.next(), &run);
     thread::scope(|scope| {
-        let threads: Vec<_> =
-            busy.map(|(connection, work)| scope.spawn(move || run(connection, work))).collect();
-        let own = own.map(|(connection, work)| run(connection, work));
+        let threads: Vec<_> = jobs.map(|job| scope.spawn(move || run(job))).collect();
+        let own = own.map(run);
         let others =
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         own.into_iter().chain(others).collect()

@@ -20,10 +20,7 @@ pub fn until(ms: u64) -> [String; 3] {
 
 /// Runs `work` while the node deletes no expired key.
 pub fn while_paused<R>(node: &Server, work: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
-    let tell = |ms| {
-        let told = node.client(ANSWER_WAIT).and_then(|mut client| client.ask(&until(ms)));
-        told.map(drop).map_err(|why| format!("{node}: {why}"))
-    };
+    let tell = |ms| node.ask_once(ANSWER_WAIT, &until(ms)).map(drop).map_err(|why| format!("{node}: {why}"));
     tell(EXPIRE_NOTHING_MS)?;
     let keep_on = || {
         // If the node is unreachable, `work` reports it.

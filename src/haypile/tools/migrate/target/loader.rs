@@ -7,13 +7,14 @@ use dial::access::Server;
 use dial::stream::Stream;
 use haypile_base::resp::encode;
 use haypile_base::resp::parse::{ParseLimits, Parser};
+use haypile_base::util::locked;
 use haypile_replication::from_redis::rdb::readable;
 use haypile_replication::from_redis::replies::Replies;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -47,11 +48,11 @@ struct Common {
 
 impl Common {
     fn fail(&self, why: String) {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(why);
+        locked(&self.failed).get_or_insert(why);
     }
 
     fn check(&self) -> Result<(), String> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).clone().map_or(Ok(()), Err)
+        locked(&self.failed).clone().map_or(Ok(()), Err)
     }
 }
 

@@ -12,7 +12,7 @@
 
 pub mod by_key;
 pub mod by_slot;
-mod connection;
+pub mod connection;
 pub mod expiry;
 pub mod loader;
 pub mod node;

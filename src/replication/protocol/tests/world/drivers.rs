@@ -109,6 +109,8 @@ impl World {
         let (event, own) = match task {
             Task::State(ticket) => {
                 shard.staged.clear();
+                // Answers to earlier actions must not reach the next connection.
+                node.unreplicable.retain(|(of, ..)| *of != id);
                 if ticket != node.ticket {
                     return;
                 }

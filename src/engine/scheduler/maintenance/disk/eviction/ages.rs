@@ -1,15 +1,15 @@
 //! Decides how old a sampled key must be to be evicted.
 //!
-//! One sample may hold few keys that the policy can evict, or only neighbours that are all in use. So its keys are compared
-//! with those of the samples before it, as in Redis's eviction pool. Only ages and sizes are kept, since the rows of a
-//! sample are outdated after the next flush.
+//! One sample may hold few keys that the policy can evict, or only neighbours that are all in use. So its keys are
+//! compared with those of the samples before it, as in Redis's eviction pool. Only ages and sizes are kept, since the
+//! rows of a sample are outdated after the next flush.
 
 use std::collections::VecDeque;
 
-/// Keys are compared with at least so many, or with those of so many samples.
+/// Nothing is evicted until there are `KEYS` keys or `SAMPLES` samples to compare with.
 const KEYS: usize = 1024;
 const SAMPLES: usize = 64;
-/// Samples say nothing about the keys that there are after a longer pause.
+/// After a longer pause than this, earlier samples no longer describe the keys, and are dropped.
 const LAST_MS: u64 = 10_000;
 
 /// A sampled key. The greater its age, the sooner the policy evicts it.
@@ -36,8 +36,9 @@ impl Ages {
         }
     }
 
-    /// The least age among the oldest of `parts` parts of the keys. If these hold more than their part of the bytes, it is
-    /// that of fewer keys, so that many small keys in use do not go with a few large idle ones. None until there are enough.
+    /// The minimum age for eviction: that of the oldest 1/`parts` of the sampled keys, by number or by bytes, whichever
+    /// is fewer keys. Bytes count so that many small keys in use are not evicted along with a few large idle ones. None
+    /// until enough keys are sampled.
     pub fn least_to_evict(&self, parts: usize) -> Option<i64> {
         if self.samples.len() < SAMPLES && self.keys() < KEYS {
             return None;

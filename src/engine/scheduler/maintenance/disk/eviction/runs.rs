@@ -1,4 +1,4 @@
-//! Chooses where the runs of a sample are read.
+//! Chooses where a sample for eviction is read. A sample consists of *runs* of adjacent rows.
 //!
 //! Each run is in a slot that is picked at random, by its number of keys, and continues where the last one there ended.
 //! So every key gets its turn, however its name sorts. Neighbouring names are often used alike, and so a sample needs
@@ -13,10 +13,10 @@ use rustc_hash::FxHashMap;
 
 /// The most runs of one sample, and the least number of positions that a shard has.
 const RUNS: usize = 64;
-/// The number of a slot's keys is an estimate, so one that seems empty is picked too, but so many times less often than one
-/// with a single key.
+/// The weight of one key when a slot is picked. A slot that seems empty has weight 1 rather than 0, because its number
+/// of keys is only an estimate.
 const KEY_WEIGHT: usize = 16;
-/// If the runs have fewer keys with a TTL, the time index finds them for less.
+/// If the runs have fewer keys with a TTL than this, such keys are cheaper to find in the time index.
 const EXPIRING_MIN: usize = 8;
 
 /// A generation, and the number of one of its positions.
@@ -27,7 +27,7 @@ pub(super) struct Runs {
     starts: FxHashMap<Position, RunStart>,
     /// The memory of `starts`.
     bytes: usize,
-    /// Those of the sample that is being read.
+    /// The positions of the sample that is being read.
     chosen: Vec<Position>,
     next_in_index: Option<ExpiryEntry>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Runs {
 /// What the pool reads for one sample.
 pub(super) struct Choice {
     runs: Vec<(Generation, RunStart)>,
-    /// All that keys may be evicted from.
+    /// The generations of all slots from which keys may be evicted.
     generations: Vec<Generation>,
     next_in_index: Option<ExpiryEntry>,
 }

@@ -69,13 +69,25 @@ pub struct KeyValue {
 pub struct Info(BTreeMap<String, String>);
 
 impl Info {
-    fn parse(text: &str) -> Info {
+    pub fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
         Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     pub fn field(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Whether it is a node of a Redis Cluster or a Valkey cluster.
+    pub fn is_redis_cluster(&self) -> bool {
+        [self.field("redis_mode"), self.field("server_mode")].contains(&"cluster")
+            && self.field("haypile_version").is_empty()
+    }
+
+    /// The major and minor number in a field with a version. Zeros if there is none.
+    pub fn version(&self, name: &str) -> (u32, u32) {
+        let mut numbers = self.field(name).split('.').map(|number| number.parse().unwrap_or(0));
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
     }
 
     /// The databases that have keys, and how many.
@@ -115,8 +127,7 @@ impl RedisSource {
 
     pub fn info(&mut self) -> Result<Info, SourceError> {
         let info = Info::parse(&self.ask(&[b"INFO"])?.text());
-        let major = info.field("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
-        self.tells_expiry = major.is_some_and(|major| major >= 7);
+        self.tells_expiry = info.version("redis_version") >= (7, 0);
         Ok(info)
     }
 
@@ -253,7 +264,10 @@ pub fn read_values(replies: Vec<Reply>, from_ms: u64) -> Vec<KeyValue> {
             _ => None,
         };
         value.push(match dump {
-            Reply::Text(payload) => KeyValue { payload: Some(payload), expire_ms },
+            // Outside a transaction, the key may expire between the two commands.
+            Reply::Text(payload) if expiry != Reply::Int(-2) => {
+                KeyValue { payload: Some(payload), expire_ms }
+            }
             _ => KeyValue::default(),
         });
     }

@@ -3,10 +3,11 @@
 
 use crate::tools::migrate::source::link::Silence;
 use dial::stream::Stream;
+use haypile_base::util::locked;
 use haypile_replication::from_redis::stream::acknowledge;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread::{self, Thread, park_timeout};
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl RedisLink {
 
     pub fn send(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
         if !bytes.is_empty() {
-            let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = locked(&self.writing);
             (&self.stream).write_all(bytes)?;
             bytes.clear();
         }
@@ -86,6 +87,6 @@ impl RedisLink {
     /// Reads what arrives within `wait`, and returns the number of bytes.
     pub fn receive(&self, buffer: &mut [u8], wait: Duration) -> io::Result<usize> {
         self.stream.tcp().set_read_timeout(Some(wait))?;
-        self.silence.lock().unwrap_or_else(PoisonError::into_inner).read(&self.stream, buffer)
+        locked(&self.silence).read(&self.stream, buffer)
     }
 }

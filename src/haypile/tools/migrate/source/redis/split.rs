@@ -82,6 +82,8 @@ fn effects(table: &CommandTable, args: &Args<'_>, command: &[u8], db: u32) -> Ve
             command::deletions(args).iter().map(|del| step(Needs::Nothing, del)).collect()
         }
         ("mset" | "msetnx", 3..) => command::sets(args).iter().map(|set| step(Needs::Nothing, set)).collect(),
+        // What MIGRATE sends in a Redis Cluster.
+        ("restore-asking", 2..) => vec![Effect::Changed(named(1))],
         ("set", 3) | ("setex" | "psetex", 4) => as_it_is(Needs::Nothing, 1),
         ("set", 5) if is_expiry(3) => as_it_is(Needs::Nothing, 1),
         ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", 3..) if args.get(1) != args.get(2) => {

@@ -1,0 +1,178 @@
+//! Reads the entries of slots from snapshots, and their records from a log. Each function returns the work for a thread.
+
+use super::items::{Item, Record, put_entry};
+use super::streams::Output;
+use crate::common::cores::Cores;
+use crate::common::snapshot::snapshot;
+use bytes::Bytes;
+use haypile_base::invariant;
+use haypile_base::knobs;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
+use haypile_replication::protocol::position::{Position, SlotName};
+use haypile_storage::binlog::{self, LogError, Lsn, Reader, RealDisk, Touch, Txn, segments};
+use haypile_storage::store::effects::{
+    BodyError, BodyReader, BodyWriter, Operation, Origin, SlotRange, SlotWide, origin,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+pub async fn slots(
+    cores: &Cores,
+    slots: TableSlots,
+) -> Result<impl FnOnce(&mut Output) -> Result<(), String> + use<>, String> {
+    let map = cores.node.map();
+    if map.assigned().is_none_or(|roles| !set::without(&slots, &roles.own()).is_empty()) {
+        return Err("it is no longer the primary of these slots".into());
+    }
+    let mut snapshots = Vec::new();
+    for shard in set::each(&slots).map(|(_, slot)| map.shard_of(slot)).collect::<BTreeSet<_>>() {
+        snapshots.push(snapshot(cores, shard).await?);
+    }
+    let bytes_per_second = cores.config().copy_bytes_per_second;
+    Ok(move |out: &mut Output| {
+        out.bytes_per_second = bytes_per_second;
+        snapshots.into_iter().try_for_each(|snapshot| read_snapshot(&snapshot, &slots, out))
+    })
+}
+
+fn read_snapshot(snapshot: &ReplicationSnapshot, slots: &TableSlots, out: &mut Output) -> Result<(), String> {
+    let generations: BTreeMap<SlotName, _> =
+        snapshot.slots.iter().map(|(at, of)| ((at.table, at.slot), *of)).collect();
+    let wanted = snapshot.positions.iter().filter(|at| set::holds(slots, at.table, at.slot));
+    snapshot.reader.with_snapshot(|view| {
+        for &SlotPosition { table, slot, index, term } in wanted {
+            Item::Slot((table, slot), Position { index, term }).put(&mut out.items);
+            let Some(generation) = generations.get(&(table, slot)) else { continue };
+            let (mut sent, mut last) = (Ok(()), None);
+            let read = view.entries(*generation, &mut |element, key, value| {
+                if knobs::are_on() {
+                    let before = last.replace((element, key.to_vec()));
+                    invariant!(before < last, "a restore finds the entries of {slot:?} in order");
+                }
+                put_entry(&mut out.items, element, key, Some(value));
+                sent = out.send_if_full();
+                sent.is_ok()
+            });
+            read.map_err(|error| format!("slot {} of table {}: {error}", slot.0, table.0)).and(sent)?;
+        }
+        Ok(())
+    })
+}
+
+pub fn log(
+    cores: &Cores,
+    shard: u16,
+    (after, upto): (u64, u64),
+    slots: TableSlots,
+) -> Result<impl FnOnce(&mut Output) -> Result<(), String> + use<>, String> {
+    let dir = cores.node.logs.get(usize::from(shard)).ok_or("it has no such shard")?.path();
+    let upto = Lsn(upto).min(cores.published_upto(ShardId(shard)));
+    Ok(move |out: &mut Output| {
+        let mut from = Lsn(after.saturating_add(1));
+        while from <= upto
+            && let Err(error) = read_records(&dir, &mut from, upto, &slots, out)?
+        {
+            if !matches!(error, LogError::Gone(_)) {
+                tracing::warn!(%error, "the cluster's backup does without a part of this log");
+            }
+            Item::Gap.put(&mut out.items);
+            let firsts =
+                segments(&RealDisk, &dir).map_err(|error| error.to_string())?.into_iter().map(|of| of.first);
+            from = firsts.filter(|first| *first > from).min().unwrap_or(upto.next());
+        }
+        Ok(())
+    })
+}
+
+/// The inner error says why the log cannot be read at `from`.
+fn read_records(
+    dir: &Path,
+    from: &mut Lsn,
+    upto: Lsn,
+    slots: &TableSlots,
+    out: &mut Output,
+) -> Result<Result<(), LogError>, String> {
+    let mut reader = match Reader::open(Arc::new(RealDisk), dir, *from) {
+        Ok(reader) => reader,
+        Err(error) => return Ok(Err(error)),
+    };
+    loop {
+        let record = match reader.next(upto) {
+            Ok(Some(record)) => record,
+            end => return Ok(end.map(drop)),
+        };
+        invariant!((*from..=upto).contains(&record.lsn), "{:?} lies between two cuts", record.lsn);
+        put_by_slot(&record, slots, &mut out.items)
+            .map_err(|error| format!("record {}: {error}", record.lsn.0))?;
+        *from = record.lsn.next();
+        out.send_if_full()?;
+    }
+}
+
+fn put_by_slot(record: &binlog::Record<'_>, slots: &TableSlots, out: &mut Vec<u8>) -> Result<(), BodyError> {
+    let mut touches =
+        record.touches.iter().filter(|touch| set::holds(slots, touch.table, touch.slot)).peekable();
+    if touches.peek().is_none() {
+        return Ok(());
+    }
+    let place =
+        |touch: &Touch| ((touch.table, touch.slot), Position { index: touch.index, term: touch.term });
+    if origin(record.body) == Some(Origin::COPY) {
+        touches.map(place).for_each(|(slot, at)| Item::Copied(slot, at).put(out));
+        return Ok(());
+    }
+    let body = Bytes::copy_from_slice(record.body);
+    let mut put = |(slot, at), body| {
+        Item::Record(Record { slot, at, time_ms: record.time_ms, cut_ms: 0, body }).put(out)
+    };
+    // A commit record also has the operations of other shards.
+    if let ([only], None | Some(Txn::Part { .. })) = (record.touches, record.txn) {
+        put(place(only), body);
+        return Ok(());
+    }
+    let reader = BodyReader::new(body)?;
+    let origin = reader.origin();
+    let mut by_slot: BTreeMap<SlotName, (Position, Vec<Operation>)> =
+        touches.map(place).map(|(slot, at)| (slot, (at, Vec::new()))).collect();
+    for operation in reader {
+        match operation? {
+            Operation::Effect(effect) => {
+                if let Some((_, operations)) = by_slot.get_mut(&(effect.table, effect.slot)) {
+                    operations.push(Operation::Effect(effect));
+                }
+            }
+            Operation::SlotWide(SlotWide::Flush { table, slots }) => {
+                for range in slots {
+                    for (&(_, slot), (_, operations)) in
+                        by_slot.range_mut((table, range.first)..=(table, range.last))
+                    {
+                        operations.push(Operation::SlotWide(SlotWide::Flush {
+                            table,
+                            slots: vec![SlotRange { first: slot, last: slot }],
+                        }));
+                    }
+                }
+            }
+            // Only a node that has brought its data into the cluster has swaps. The slots are read anew without them.
+            Operation::SlotWide(SlotWide::SwapTables { .. } | SlotWide::Adopt { .. }) => {
+                Item::Gap.put(out);
+                return Ok(());
+            }
+        }
+    }
+    for (slot, (at, operations)) in by_slot {
+        let mut body = Vec::new();
+        let mut writer = BodyWriter::new(&mut body, origin);
+        for operation in &operations {
+            match operation {
+                Operation::Effect(effect) => writer.effect(effect),
+                Operation::SlotWide(flush) => writer.slot_wide(flush),
+            }
+        }
+        put((slot, at), body.into());
+    }
+    Ok(())
+}

@@ -1,0 +1,273 @@
+//! Coordinates a distributed transaction on the core of its client: repeats attempts until one commits, and answers.
+
+use super::attempt::{Attempt, Plan};
+use super::commit::commit;
+use super::latches;
+use super::messages::{Failure, Key, Mode, Refused, Work, too_large, too_slow};
+use crate::conn::client::connection::ConnIndex;
+use crate::conn::client::pending::ReplyTicket;
+use crate::conn::core::Core;
+use crate::conn::nodes::forward::spread;
+use crate::conn::scope::{now_ms, sleep, until, with_core};
+use bytes::Bytes;
+use haypile_base::error::ClientError;
+use haypile_base::keyevent::Note;
+use haypile_base::limits;
+use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, CONFLICTS_MAX};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_commands::command::execute::Executed;
+use haypile_commands::command::{Group, flag};
+use haypile_commands::program;
+use haypile_engine::routing::access::Verdict;
+use haypile_engine::scheduler::keyspace_events;
+use haypile_engine::scheduler::messages::{Message, OwnedCall, Tracking};
+use haypile_engine::shard::encoded::size_bytes;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::tx::Effect;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub(super) const UNREACHABLE: ClientError =
+    ClientError::fixed("CLUSTERDOWN the node that has this slot cannot be reached");
+
+/// Starts a command whose reply has been reserved. No other command of its connection is under way.
+pub(crate) fn start(core: &mut Core, ticket: ReplyTicket, mut call: OwnedCall) {
+    core.connections.check_runs_alone(ticket);
+    if may_find_keys(&call) {
+        call = with_reach(&call, program::DISTRIBUTED);
+        core.keep_script(ticket, &call);
+    }
+    if let Some(index) = core.connections.by_id(ticket.conn()) {
+        // A pause waits for what the transaction writes on this node, not for the other nodes.
+        core.connections[index].pending.note_runs_here(ticket.seq(), None);
+    }
+    core.owner.context.stats.distributed_transactions += 1;
+    core.tasks.spawn(async move {
+        let mut uses_others = false;
+        let reply = coordinate(ticket, call.clone(), &mut uses_others).await;
+        with_core(|core| match (reply, core.connections.by_id(ticket.conn())) {
+            // Atomicity ends here. MSET, DEL and their like take any number of keys, so if one is too large for a
+            // distributed transaction, each node runs its part by itself (`request/non_atomic.rs`).
+            (Err(error), Some(index))
+                if error == too_large() && spread::by_keys(call.command.spec.name).is_some() =>
+            {
+                match core.node.map.pause() {
+                    None => core.plan_in_parts(index, ticket, call),
+                    Some(_) => core.answer_ticket(ticket, ClientError::MOVING.into()),
+                }
+            }
+            (Err(error), Some(index)) if !uses_others && may_run_here(core, index, &call, &error) => {
+                run_here(core, index, ticket, call);
+            }
+            (reply, _) => core.answer_ticket(ticket, reply.unwrap_or_else(Reply::Error)),
+        });
+    });
+}
+
+/// Whether this is a program that may use keys which it does not name.
+fn may_find_keys(call: &OwnedCall) -> bool {
+    let (args, spec) = (call.call().args, &call.command.spec);
+    matches!(spec.group, Group::Scripting | Group::Transactions)
+        && (program::may_run_again(&args, call.command) || spec.keys.go_beyond(&args))
+}
+
+/// The same program with another first byte of argument 1, such as `program::BEYOND`.
+pub(crate) fn with_reach(call: &OwnedCall, reach: u8) -> OwnedCall {
+    call.with(&[(1, [&[reach], &call.call().args.get(1)[1..]].concat().into())])
+}
+
+/// Whether a command was distributed only because its replicas differ, and has failed at a limit that commands with one
+/// primary do not have.
+fn may_run_here(core: &Core, index: ConnIndex, call: &OwnedCall, error: &ClientError) -> bool {
+    if core.node.slot_copies.is_none() || ![too_large(), too_slow(), ClientError::NOT_LOCAL].contains(error) {
+        return false;
+    }
+    let named = if may_find_keys(call) { with_reach(call, 0) } else { call.clone() };
+    let judge = core.judge(index).without_distributing();
+    judge.verdict(&core.node.map, call.table, &call.command.spec, &named.call().args) == Verdict::Serve
+        && latches::admit(core, &[], true, true).is_ok()
+}
+
+/// Runs a command without a two-phase commit.
+fn run_here(core: &mut Core, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
+    if let Some(reply) = reply_without_running(core, ticket, &call) {
+        return core.answer_ticket(ticket, reply);
+    }
+    let connection = &mut core.connections[index];
+    connection.pending.note_runs_here(ticket.seq(), Some(call.command.spec.name));
+    connection.session.written.note_any();
+    match may_find_keys(&call) {
+        true => core.run_over_tables(index, ticket, with_reach(&call, program::BEYOND)),
+        false => core.plan_in_parts(index, ticket, call),
+    }
+}
+
+/// Decides after each failure whether to try again, and pauses before that.
+#[derive(Default)]
+pub(super) struct Retries {
+    count: u32,
+    /// When the first failure came, by the monotonic clock.
+    since_ms: Option<u64>,
+}
+
+impl Retries {
+    pub async fn after(&mut self, failure: Failure) -> Result<(), ClientError> {
+        let patience_ms = match failure {
+            Failure::Error { error } => return Err(error),
+            Failure::Paused => limits::FORWARD_PATIENCE.as_millis() as u64,
+            Failure::Busy | Failure::Unavailable | Failure::Lost => limits::FORWARD_WAIT_MS,
+        };
+        if now_ms() >= *self.since_ms.get_or_insert_with(now_ms) + patience_ms {
+            return Err(UNREACHABLE);
+        }
+        self.count += 1;
+        sleep((1 << self.count.min(10)).min(2 * limits::FORWARD_PAUSE_MS)).await;
+        Ok(())
+    }
+}
+
+/// `uses_others` is set if a failed attempt has needed another node.
+async fn coordinate(
+    ticket: ReplyTicket,
+    call: OwnedCall,
+    uses_others: &mut bool,
+) -> Result<Reply, ClientError> {
+    let mut retries = Retries::default();
+    let mut plan = loop {
+        match Plan::new(call.clone()) {
+            Ok(plan) => break plan,
+            Err(failure) => retries.after(failure).await?,
+        }
+    };
+    // A woken client goes before the clients that are blocked on its keys, or it would wait for itself.
+    let is_woken = with_core(|core| core.waits.is_registered(ticket.conn()));
+    let (mut mode, mut conflicts) = (if is_woken { Mode::Wait } else { Mode::Try }, 0);
+    loop {
+        if let Some(reply) = with_core(|core| reply_without_running(core, ticket, &plan.call)) {
+            return Ok(reply);
+        }
+        let mut attempt = Attempt::new();
+        let mut failure = match run(ticket, &mut attempt, &mut plan, mode).await {
+            Ok(reply) => return Ok(reply),
+            Err(failure) => failure,
+        };
+        let busy = std::mem::take(&mut attempt.busy);
+        *uses_others |= attempt.nodes.keys().any(|peer| attempt.map.own() != Some(peer));
+        drop(attempt);
+        if failure == Failure::Busy && conflicts < 2 * CONFLICTS_MAX {
+            (mode, conflicts) = (Mode::Wait, conflicts + 1);
+            plan.is_whole |= conflicts > CONFLICTS_MAX;
+            match until(now_ms() + ATTEMPT_MS, plan.let_others_pass(&busy)).await.ok_or_else(too_slow)? {
+                Ok(()) => {
+                    with_core(|core| core.owner.context.stats.distributed_retries += 1);
+                    continue;
+                }
+                Err(other) => failure = other,
+            }
+        }
+        retries.after(failure).await?;
+        with_core(|core| core.owner.context.stats.distributed_retries += 1);
+    }
+}
+
+/// The reply if the command must not run: an EXEC whose watched keys may have changed unnoticed, or a blocking command
+/// whose client has disconnected, so that a popped item would be lost.
+fn reply_without_running(core: &Core, ticket: ReplyTicket, call: &OwnedCall) -> Option<Reply> {
+    let is_gone = core.connections.by_id(ticket.conn()).is_none_or(|index| core.connections[index].closing);
+    match call.command.spec.group {
+        Group::Transactions if program::block::has_watched_keys(&call.call().args) => (is_gone
+            || core.cluster.watches.has_ended(ticket.conn(), &core.forwarding))
+        .then_some(Reply::NilArray),
+        _ => (is_gone && call.command.spec.has(flag::BLOCKING)).then_some(Reply::Silent),
+    }
+}
+
+async fn run(
+    ticket: ReplyTicket,
+    attempt: &mut Attempt,
+    plan: &mut Plan,
+    mode: Mode,
+) -> Result<Reply, Failure> {
+    let (done, source) =
+        until(now_ms() + ATTEMPT_MS, attempt.run(plan, mode)).await.ok_or_else(too_slow)??;
+    if let Some(reply) = with_core(|core| reply_without_running(core, ticket, &plan.call)) {
+        return Ok(reply);
+    }
+    let Executed { reply, effects, tables, look_ups } = done;
+    if tables.is_some() {
+        return Err(ClientError::NOT_LOCAL.into());
+    }
+    let mut works = works_of(attempt, &plan.call, effects);
+    let reply = give_events_to_primaries(attempt, reply.expect("the handler has run to its end"), &mut works);
+    let bytes = |work: &Work| {
+        let events = work.events.iter().map(|event| event.channel.len() + event.payload.len());
+        work.effects.iter().map(size_bytes).chain(events).sum::<usize>()
+    };
+    if works.values().map(bytes).sum::<usize>() > BYTES_MAX {
+        return Err(too_large().into());
+    }
+    let slots = works.values().flat_map(|work| &work.effects).map(|effect| (effect.table, effect.slot));
+    let written: BTreeSet<(TableId, Slot)> = slots.collect();
+    commit(attempt, works).await?;
+    Ok(with_core(|core| {
+        note_for_client(core, ticket, attempt, written, source.into_keys());
+        core.owner.context.stats.note_look_ups(look_ups);
+        core.owner.context.note_events(ShardId(0), reply, Lsn::ZERO)
+    }))
+}
+
+fn works_of(attempt: &Attempt, call: &OwnedCall, effects: Vec<Effect>) -> BTreeMap<Arc<Peer>, Work> {
+    let refused = match call.command.spec.has(flag::DENYOOM) {
+        true if program::may_run_again(&call.call().args, call.command) => Refused::WhenFarOver,
+        true => Refused::WhenFull,
+        false => Refused::Never,
+    };
+    let new = || Work { origin: call.command.origin(), effects: Vec::new(), refused, events: Vec::new() };
+    let mut works: BTreeMap<Arc<Peer>, Work> = BTreeMap::new();
+    for effect in effects {
+        works.entry(attempt.map.node_of(effect.table, effect.slot)).or_insert_with(new).effects.push(effect);
+    }
+    works
+}
+
+/// Moves the keyspace events from the reply to the work of their keys' nodes.
+fn give_events_to_primaries(attempt: &Attempt, reply: Reply, works: &mut BTreeMap<Arc<Peer>, Work>) -> Reply {
+    let Reply::Noted(noted) = reply else { return reply };
+    let (reply, mut notes) = *noted;
+    let (classes, usual) = with_core(|core| (core.owner.context.setting.notify, core.node.hash));
+    notes.retain(|note| {
+        let Note::Event(event) = note else { return true };
+        let slot = attempt.map.hash_of(event.table, usual).slot_of(&event.key);
+        let work = works.get_mut(&attempt.map.node_of(event.table, slot));
+        work.map(|work| work.events.extend(keyspace_events::messages(event, classes))).is_none()
+    });
+    reply.noting(notes)
+}
+
+/// Notes what the client has written, for WAIT. If it caches values, it is told to drop those of these keys: their
+/// primaries do not know that it has read them.
+fn note_for_client(
+    core: &mut Core,
+    ticket: ReplyTicket,
+    attempt: &Attempt,
+    written: BTreeSet<(TableId, Slot)>,
+    keys: impl Iterator<Item = Key>,
+) {
+    let Some(index) = core.connections.by_id(ticket.conn()) else { return };
+    let session = &mut core.connections[index].session;
+    for (table, slot) in written {
+        let peer = attempt.map.node_of(table, slot);
+        if attempt.map.own() == Some(&peer) {
+            session.written.note(table, slot);
+        } else {
+            session.written.elsewhere = true;
+            session.written.forwarded.at(&peer, table).note(slot);
+        }
+    }
+    if session.tracking.as_ref().is_some_and(|of| of.prefixes.is_none() && of.tracks_command(ticket.seq())) {
+        let names: Vec<Bytes> = keys.map(|(_, name)| name).collect();
+        core.post.send(core.node.core, Message::Tracking(Tracking::Changed { conn: ticket.conn(), names }));
+    }
+}

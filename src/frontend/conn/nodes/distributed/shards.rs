@@ -1,0 +1,224 @@
+//! What a session asks of this node's shards. These are the steps of a multi-shard transaction, but spread over time.
+
+use super::messages::{Failure, Key, TableSlot};
+use super::sessions::Held;
+use crate::conn::core::Core;
+use crate::conn::scope::{on_pool, with_core};
+use crate::conn::tasks::Mailbox;
+use crate::request::compute;
+use haypile_base::error::{ClientError, Stop};
+use haypile_base::resp::reply::Reply;
+use haypile_base::slot::ShardId;
+use haypile_engine::scheduler::context::Context;
+use haypile_engine::scheduler::messages::{
+    Fetch, Fetched, Message, MultiShardId, ParticipantWork, ShardWork, Step, StepDone,
+};
+use haypile_engine::shard::encoded::is_large;
+use haypile_engine::shard::latch::LatchTarget;
+use haypile_engine::shard::snapshot::SnapshotSource;
+use haypile_storage::binlog::Lsn;
+use haypile_storage::store::effects::{Operation, Origin};
+use haypile_storage::store::tx::Effect;
+use std::collections::BTreeMap;
+
+/// Steps that are under way for a session.
+pub(super) struct Steps {
+    pub id: MultiShardId,
+    answers: Mailbox<StepDone>,
+}
+
+impl Steps {
+    fn begin(core: &mut Core, session: u64) -> Steps {
+        let id = MultiShardId { core: core.node.core, number: core.distributed.number(), conn: session };
+        let answers = Mailbox::default();
+        core.distributed.steps.insert(id.number, answers.clone());
+        Steps { id, answers }
+    }
+
+    pub async fn next(&self) -> StepDone {
+        self.answers.receive().await.expect("it is never closed")
+    }
+
+    /// Must be called: a task cannot reach its core when it is dropped.
+    pub fn end(self) {
+        with_core(|core| core.distributed.steps.remove(&self.id.number));
+    }
+}
+
+fn send(core: &mut Core, shard: ShardId, step: Step) {
+    match core.node.map.owner(shard) {
+        owner if owner == core.node.core => core.owner.step(step),
+        owner => core.post.send(owner, Message::Step(step)),
+    }
+}
+
+pub(super) fn slot_of(context: &Context, (table, name): &Key) -> TableSlot {
+    (*table, context.hash_of(*table).slot_of(name))
+}
+
+pub(super) fn slots_of<'k>(keys: impl IntoIterator<Item = &'k Key>) -> Vec<TableSlot> {
+    with_core(|core| keys.into_iter().map(|key| slot_of(&core.owner.context, key)).collect())
+}
+
+/// Groups keys by their shards, ascending. Each comes with its index.
+pub(super) fn by_shard(keys: Vec<Key>) -> BTreeMap<ShardId, (Vec<usize>, Vec<Key>)> {
+    let mut all: BTreeMap<ShardId, (Vec<usize>, Vec<Key>)> = BTreeMap::new();
+    with_core(|core| {
+        for (at, key) in keys.into_iter().enumerate() {
+            let (_, slot) = slot_of(&core.owner.context, &key);
+            all.entry(core.node.map.shard_of(slot)).or_default().extend([(at, key)]);
+        }
+    });
+    all
+}
+
+/// How latches are requested: see `Step::Acquire`.
+#[derive(Clone, Copy)]
+pub(super) struct Latching {
+    pub exclusive: bool,
+    pub fetch: Fetch,
+    pub wait: bool,
+    pub yields: bool,
+}
+
+/// Requests latches. The shard answers once, and keeps them unless it answers `Busy`.
+pub(super) fn acquire(session: u64, shard: ShardId, names: LatchTarget, how: Latching) -> Steps {
+    let Latching { exclusive, fetch, wait, yields } = how;
+    with_core(|core| {
+        let steps = Steps::begin(core, session);
+        send(core, shard, Step::Acquire { gather: steps.id, shard, names, exclusive, fetch, wait, yields });
+        steps
+    })
+}
+
+/// What a shard has fetched, and the end of its log.
+pub(super) fn acquired(done: StepDone) -> Result<(Fetched, Lsn), Failure> {
+    match done {
+        StepDone::Acquired { fetched, after, .. } => Ok((fetched, after)),
+        StepDone::Busy { .. } => Err(Failure::Busy),
+        done => Err(failure_of(done)),
+    }
+}
+
+fn failure_of(done: StepDone) -> Failure {
+    match done {
+        // A failed disk is not a final error for the client, because another copy of the slots takes over.
+        StepDone::Failed { reply: Reply::Error(error), .. } if error == ClientError::DISK_FAILED => {
+            Failure::Lost
+        }
+        StepDone::Failed { reply: Reply::Error(error), .. } => error.into(),
+        _ => Failure::Lost,
+    }
+}
+
+pub(super) fn release(held: Vec<Held>) {
+    with_core(|core| {
+        for Held { holder, shard, .. } in held {
+            send(core, shard, Step::Release { gather: holder, shard });
+        }
+    });
+}
+
+pub(super) fn narrow(held: &mut Held, keys: Vec<Key>) {
+    held.names = LatchTarget::Keys(keys.clone());
+    with_core(|core| send(core, held.shard, Step::Narrow { gather: held.holder, shard: held.shard, keys }));
+}
+
+/// Runs a job on the pool, over a snapshot of a shard that covers `names`.
+pub(super) async fn read<T: Send + 'static>(
+    session: u64,
+    shard: ShardId,
+    names: LatchTarget,
+    job: impl FnOnce(&mut SnapshotSource<'_, '_>) -> Result<T, Stop> + Send + 'static,
+) -> Result<T, Failure> {
+    let steps = with_core(|core| {
+        let steps = Steps::begin(core, session);
+        send(core, shard, Step::Lend { gather: steps.id, shard, names });
+        steps
+    });
+    let done = steps.next().await;
+    steps.end();
+    let snapshot = acquired(done)?.0.lent.expect("a snapshot was asked for");
+    let read = move || {
+        snapshot.reader.with_snapshot(|view| job(&mut SnapshotSource { view, places: &snapshot.places }))
+    };
+    on_pool(read).await.map_err(|stop| match stop {
+        Stop::Client(error) => error.into(),
+        stop => {
+            let why = if let Stop::Fault(why) = stop { why } else { format!("{stop:?}") };
+            ClientError::reading_failed_in(shard, &why).into()
+        }
+    })
+}
+
+/// Applies effects atomically, and returns their shards. `ends` has the ends of the logs while the keys were latched.
+/// `adds`: large work may be refused because of a bound on the disk.
+pub(super) async fn commit(
+    session: u64,
+    (origin, effects): (Origin, Vec<Effect>),
+    ends: &BTreeMap<ShardId, Lsn>,
+    adds: bool,
+) -> Result<Vec<ShardId>, Failure> {
+    let is_large = is_large(&effects);
+    let works = with_core(|core| compute::split(effects, &core.node.map));
+    let shards: Vec<ShardId> = works.keys().copied().collect();
+    let Some(&shard) = shards.first() else { return Ok(shards) };
+    let steps = with_core(|core| {
+        let steps = Steps::begin(core, session);
+        let step = if is_large {
+            let works = works.into_iter().map(|(shard, effects)| (shard, (Vec::new(), effects))).collect();
+            let mut works = compute::encode_works(origin, works);
+            works.iter_mut().for_each(|(_, work)| work.adds &= adds);
+            let (work, parts) = with_participants(works, ends);
+            Step::CommitLarge { gather: steps.id, shard, work, parts }
+        } else {
+            let work = |effects: Vec<_>| ShardWork {
+                origin,
+                operations: effects.into_iter().map(Operation::Effect).collect(),
+            };
+            let (work, parts) =
+                with_participants(works.into_iter().map(|(shard, of)| (shard, work(of))), ends);
+            Step::Commit { gather: steps.id, shard, work, parts }
+        };
+        send(core, shard, step);
+        steps
+    });
+    let result = all_committed(&steps, shards.len()).await;
+    steps.end();
+    result.map(|()| shards)
+}
+
+/// The work of the coordinator shard, and that of the others.
+fn with_participants<W>(
+    works: impl IntoIterator<Item = (ShardId, W)>,
+    ends: &BTreeMap<ShardId, Lsn>,
+) -> (W, Vec<ParticipantWork<W>>) {
+    let mut works = works.into_iter();
+    let (_, own) = works.next().expect("there are effects");
+    (own, works.map(|(shard, work)| ParticipantWork { shard, work, after: ends[&shard] }).collect())
+}
+
+/// Waits for the answers of so many shards.
+pub(super) async fn all_committed(steps: &Steps, shards: usize) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for _ in 0..shards {
+        match steps.next().await {
+            StepDone::Committed { .. } => {}
+            StepDone::Lost { .. } => result = Err(Failure::Lost),
+            // The coordinator shard has refused, and the others know nothing.
+            done => return Err(failure_of(done)),
+        }
+    }
+    result
+}
+
+/// Each of the shards answers when no failure can lose what its log has now.
+pub(super) fn await_copies(session: u64, shards: &[ShardId], is_urgent: bool) -> Steps {
+    with_core(|core| {
+        let steps = Steps::begin(core, session);
+        for &shard in shards {
+            send(core, shard, Step::AwaitCopies { gather: steps.id, shard, is_urgent });
+        }
+        steps
+    })
+}

@@ -1,0 +1,34 @@
+//! The scripts of a core that may have to run again, and what each waits for. `conn/run/scripts.rs` runs them.
+
+use crate::conn::client::pending::ReplyTicket;
+use bytes::Bytes;
+use haypile_base::error::Again;
+use haypile_engine::scheduler::messages::OwnedCall;
+use rustc_hash::{FxHashMap, FxHashSet};
+
+/// The scripts under way that may have to run again.
+#[derive(Default)]
+pub struct Scripts {
+    /// By connection and number of the reply.
+    pub(in crate::conn) under_way: FxHashMap<(u64, u64), OwnedCall>,
+    /// Scripts that run again once all earlier commands of their connection are answered.
+    pub(in crate::conn) behind: FxHashMap<u64, (ReplyTicket, OwnedCall, Again)>,
+    /// Scripts that wait for the answer to a query about the server, such as INFO.
+    pub(in crate::conn) querying: FxHashMap<(u64, u64), (OwnedCall, Bytes)>,
+    /// Scripts that have used keys of other nodes.
+    pub(in crate::conn) distributed: FxHashSet<Vec<u8>>,
+    /// The connections for which other nodes are asked for scripts, and whether that search has ended.
+    pub(in crate::conn) searches: FxHashMap<u64, bool>,
+}
+
+impl Scripts {
+    /// Whether this reply answers a script's query about the server. Such a query must not block.
+    pub fn is_query(&self, ticket: ReplyTicket) -> bool {
+        self.querying.contains_key(&(ticket.conn(), ticket.seq()))
+    }
+
+    pub fn forget(&mut self, conn: u64) {
+        self.behind.remove(&conn);
+        self.searches.remove(&conn);
+    }
+}

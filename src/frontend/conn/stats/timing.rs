@@ -1,0 +1,200 @@
+//! Measures how long commands take, from when their core starts them until their reply is ready.
+//!
+//! The clock is read once per command: the end of one is the start of the next.
+
+use super::traffic::Traffic;
+use crate::admin::command_table::CommandTable;
+use haypile_base::clock::Moment;
+use haypile_base::config::Config;
+use haypile_base::metrics::TurnStage;
+use haypile_base::metrics::commands::{CommandNames, CommandStats};
+use haypile_base::metrics::latency::Event;
+use haypile_base::metrics::slow::{CommandLog, LoggedArgs, SlowLog, Stage};
+use haypile_commands::command::flag;
+use haypile_engine::scheduler::owner::Owner;
+use std::time::{Duration, Instant};
+
+/// A core's command statistics and slow log.
+pub struct Timing {
+    /// When the running command started.
+    mark: Moment,
+    pub commands: CommandStats,
+    pub slow: SlowLog,
+    large_requests: SlowLog,
+    large_replies: SlowLog,
+    /// Larger replies are shown to the `Logger`: those for COMMANDLOG, and all while hot keys are recorded.
+    pub(crate) reply_threshold: i64,
+    pub(crate) traffic: Traffic,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            mark: Moment::now(),
+            commands: CommandStats::default(),
+            slow: SlowLog::default(),
+            large_requests: SlowLog::default(),
+            large_replies: SlowLog::default(),
+            reply_threshold: 0,
+            traffic: Traffic::default(),
+        }
+    }
+}
+
+/// Notes a command for LATENCY, if it has taken long enough.
+#[inline]
+pub(crate) fn note_latency(owner: &mut Owner, commands: &CommandTable, called: CommandNames, nanos: u64) {
+    let threshold_ms = owner.context.events.threshold_ms;
+    if threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms {
+        let is_fast = commands.find(called[0].as_bytes()).is_some_and(|run| run.spec().has(flag::FAST));
+        let event = if is_fast { Event::FastCommand } else { Event::Command };
+        owner.context.events.note(event, nanos, owner.context.clock.now_ms());
+    }
+}
+
+/// Stopwatch for the stages of one turn.
+pub struct Stages {
+    mark: Instant,
+    took: [Duration; 4],
+}
+
+impl Stages {
+    pub fn begin() -> Stages {
+        Stages { mark: Instant::now(), took: [Duration::ZERO; 4] }
+    }
+
+    /// Attributes the time since the last call to `stage`.
+    pub fn end(&mut self, stage: TurnStage) {
+        let now = Instant::now();
+        self.took[stage as usize] = now - self.mark;
+        self.mark = now;
+    }
+
+    /// Records a turn in which something was done. The turn's length excludes the ring stage, in which the
+    /// kernel may wait.
+    pub fn note(self, owner: &mut Owner) {
+        for (times, took) in owner.context.times.turns.iter_mut().zip(self.took) {
+            times.note(took);
+        }
+        let now_ms = owner.context.clock.now_ms();
+        let ours = self.took.iter().sum::<Duration>() - self.took[TurnStage::Ring as usize];
+        owner.context.events.note(Event::Turn, ours.as_nanos() as u64, now_ms);
+        owner.context.events.note(
+            Event::Commit,
+            self.took[TurnStage::Commit as usize].as_nanos() as u64,
+            now_ms,
+        );
+        owner.context.stats.turns += 1;
+        owner.context.stats.turn_max_us = owner.context.stats.turn_max_us.max(ours.as_micros() as u64);
+    }
+}
+
+/// Measures a command that will be answered later.
+#[derive(Debug)]
+pub struct CommandTimer {
+    pub called: CommandNames,
+    at: Moment,
+    /// Set while the command waits on purpose: how many nanoseconds it had run before.
+    ran: Option<u64>,
+    pub stage: Stage,
+    /// The arguments for the slow log and COMMANDLOG; empty if all logs are off.
+    pub words: LoggedArgs,
+    /// The user has lost the right to run the command while it was blocked, so it counts as rejected, not as run.
+    pub is_forbidden: bool,
+    /// What this node runs for it now: the command itself, or a step of an EXEC. `None` while it waits for
+    /// another node.
+    pub runs_here: Option<&'static str>,
+}
+
+impl CommandTimer {
+    /// For a command that began before.
+    pub fn since(at: Moment, called: CommandNames, stage: Stage, words: LoggedArgs) -> Box<CommandTimer> {
+        let runs_here = Some(called[0]);
+        Box::new(CommandTimer { called, at, ran: None, stage, words, is_forbidden: false, runs_here })
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.called[0]
+    }
+
+    /// Stops the timer: from now on the command waits on purpose, for a key or for replicas.
+    pub fn pause(&mut self) {
+        self.ran.get_or_insert(self.at.elapsed());
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.ran.is_some()
+    }
+
+    /// Starts the timer again: of a command that runs several times only the last run counts.
+    pub fn restart(&mut self) {
+        (self.at, self.ran) = (Moment::now(), None);
+    }
+
+    /// Nanoseconds.
+    pub fn took(&self) -> u64 {
+        self.ran.unwrap_or_else(|| self.at.elapsed())
+    }
+}
+
+#[cfg(test)]
+impl CommandTimer {
+    pub fn nothing() -> Box<CommandTimer> {
+        CommandTimer::since(Moment::now(), ["ping", ""], Stage::Run, LoggedArgs::default())
+    }
+}
+
+impl Timing {
+    pub(crate) fn new(config: &Config) -> Timing {
+        Timing { reply_threshold: config.commandlog_reply_larger_than, ..Timing::default() }
+    }
+
+    pub(crate) fn configure(&mut self, config: &Config, is_recording: bool) {
+        self.reply_threshold = if is_recording { 0 } else { config.commandlog_reply_larger_than };
+    }
+
+    /// For how long the current command has run.
+    pub(crate) fn running_nanos(&self) -> u64 {
+        self.mark.elapsed()
+    }
+
+    pub fn log(&mut self, log: CommandLog) -> &mut SlowLog {
+        match log {
+            CommandLog::Slow => &mut self.slow,
+            CommandLog::LargeRequest => &mut self.large_requests,
+            CommandLog::LargeReply => &mut self.large_replies,
+        }
+    }
+
+    /// Resets the clock before the commands of a connection run.
+    pub fn start_clock(&mut self) {
+        self.mark = Moment::now();
+    }
+
+    /// When the last command ended. Unlike a reading of the clock, this costs nothing.
+    #[inline]
+    pub(crate) fn last_moment(&self) -> Moment {
+        self.mark
+    }
+
+    /// Ends a command that was answered at once; returns how many nanoseconds it took.
+    pub fn lap(&mut self) -> u64 {
+        let before = std::mem::replace(&mut self.mark, Moment::now());
+        self.mark.since(before)
+    }
+
+    /// Ends a command that is measured elsewhere; returns when it began.
+    pub fn skip(&mut self) -> Moment {
+        std::mem::replace(&mut self.mark, Moment::now())
+    }
+
+    /// Starts the timer of a command that will be answered later. `words`: empty if all logs are off.
+    pub fn start_timer(
+        &mut self,
+        called: CommandNames,
+        stage: Stage,
+        words: LoggedArgs,
+    ) -> Box<CommandTimer> {
+        CommandTimer::since(self.skip(), called, stage, words)
+    }
+}

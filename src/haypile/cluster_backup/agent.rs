@@ -1,0 +1,250 @@
+//! The threads with which a node keeps its cluster's archive and makes the scheduled backups, whenever no other node does.
+
+use super::archive::{self, Host};
+use super::backup;
+use super::cut::{Cutter, RETRY_AFTER};
+use super::nodes::Login;
+use super::repository::Repository;
+use super::writing::Writing;
+use dial::access::Access;
+use haypile_base::clock::now_ms;
+use haypile_base::config::Config;
+use haypile_base::error::Fault;
+use haypile_base::limits::cluster_backup::STALL_MAX;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::util::locked;
+use haypile_cluster::backups::{Job, Kind, Lock, Status};
+use haypile_cluster::registry::AnyRegistry;
+use haypile_engine::scheduler::published::Published;
+use haypile_frontend::request::node::NodeShared;
+use haypile_io::runtime::executor::release_thread;
+use haypile_io::tls::rules::to_others;
+use std::sync::{Arc, Mutex};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// After a failure a node leaves the job to the others, for twice as long each time. The nodes keep their logs for longer.
+const BACKOFF_MIN: Duration = Duration::from_secs(4);
+const BACKOFF_MAX: Duration = Duration::from_secs(240);
+
+#[derive(Clone)]
+pub struct Agent {
+    pub id: String,
+    pub registry: AnyRegistry,
+    pub node: NodeShared,
+    pub published: Arc<Published>,
+}
+
+impl Agent {
+    /// The threads end with the process. What they leave unfinished has no manifest.
+    pub fn start(self) -> Result<(), Fault> {
+        for job in [Job::Schedule, Job::Archive] {
+            let agent = self.clone();
+            let started = thread::Builder::new().name("archive".into()).spawn(move || agent.run(job));
+            started.map_err(|error| Fault::new("starting a thread for the cluster's backups", error))?;
+        }
+        Ok(())
+    }
+
+    fn config(&self) -> Arc<Config> {
+        locked(&self.node.newest_config).clone()
+    }
+
+    /// The location, and for the schedule the milliseconds between two backups.
+    fn wanted(&self, job: Job) -> (String, u64) {
+        let config = self.config();
+        match job {
+            Job::Archive => (config.cluster_archive.clone(), 0),
+            _ => (config.cluster_backup.clone(), u64::from(config.cluster_backup_seconds) * 1000),
+        }
+    }
+
+    fn run(&self, job: Job) {
+        if let Err(error) = release_thread() {
+            tracing::warn!(%error, "the cluster's backups use only the CPUs that no core has");
+        }
+        let (mut before, mut not_before, mut backoff) = (self.wanted(job), Instant::now(), BACKOFF_MIN);
+        loop {
+            sleep(POLL_EVERY);
+            let (location, every_ms) = self.wanted(job);
+            if (&location, every_ms) != (&before.0, before.1) {
+                if location.is_empty()
+                    && let Err(why) = self.forget_failure(job, &before.0)
+                {
+                    tracing::warn!(why, "the cluster's status may show a failure that no longer matters");
+                }
+                (before, not_before, backoff) = ((location.clone(), every_ms), Instant::now(), BACKOFF_MIN);
+                self.node.archive.lock().of_cluster.remove(job.word());
+            }
+            if location.is_empty() || self.published.epochs().0 == 0 {
+                continue;
+            }
+            let (lock, status) = match self.take_turn(job, &location, every_ms, not_before) {
+                Ok(Some(turn)) => turn,
+                Ok(None) => continue,
+                Err(why) => {
+                    // The replication thread reports a registry that fails.
+                    tracing::debug!(
+                        why,
+                        "it is unknown whether this node should write the cluster's backups"
+                    );
+                    continue;
+                }
+            };
+            let (written, turn) =
+                (status.manifest, Turn { agent: self.clone(), job, status: Arc::new(Mutex::new(status)) });
+            let pause = turn.work(&lock, every_ms).unwrap_or_else(|why| {
+                turn.report(Err(why));
+                backoff =
+                    if turn.status().manifest > written { BACKOFF_MIN } else { BACKOFF_MAX.min(2 * backoff) };
+                backoff
+            });
+            not_before = Instant::now() + pause;
+        }
+    }
+
+    fn forget_failure(&self, job: Job, location: &str) -> Result<(), String> {
+        let status = Status::read(&self.registry, job)?;
+        if status.location != location || status.error.is_none() {
+            return Ok(());
+        }
+        Status { error: None, ..status }.write(&self.registry, job)
+    }
+
+    fn take_turn(
+        &self,
+        job: Job,
+        location: &str,
+        every_ms: u64,
+        not_before: Instant,
+    ) -> Result<Option<(Lock, Status)>, String> {
+        let read = || {
+            let status =
+                Some(Status::read(&self.registry, job)?).filter(|status| status.location == location);
+            let status = status.unwrap_or_else(|| Status { location: location.into(), ..Status::default() });
+            self.show(job, &status);
+            Ok::<Status, String>(status)
+        };
+        let is_due = |status: &Status| job == Job::Archive || now_ms().abs_diff(status.moment_ms) >= every_ms;
+        if !is_due(&read()?) || Instant::now() < not_before {
+            return Ok(None);
+        }
+        let Some(lock) = Lock::take(&self.registry, kind_of(job))? else { return Ok(None) };
+        Ok(Some(read()?).filter(is_due).map(|status| (lock, status)))
+    }
+
+    /// For metrics and the console.
+    fn show(&self, job: Job, status: &Status) {
+        self.published.damage.note_backup(status.moment_ms);
+        self.node.archive.lock().of_cluster.insert(job.word(), (status.moment_ms, status.error.clone()));
+    }
+
+    fn cutter(&self, kind: Kind) -> Result<Cutter, String> {
+        let agent = self.clone();
+        let login: Login = Arc::new(move |host, port| {
+            let config = agent.config();
+            let rules =
+                config.tls_replication.then(to_others).transpose().map_err(|error| error.to_string())?;
+            let [user, password] = [config.node_user(), config.masterauth.as_bytes()]
+                .map(|text| String::from_utf8_lossy(text).into_owned());
+            Ok(if password.is_empty() { Access::default() } else { Access::of(user, password) }
+                .by(host, port, rules))
+        });
+        let own = self.config().own_address()?.map(|(host, port)| Peer { host, port }.to_string());
+        let others = self.node.status.snapshot().nodes;
+        Cutter::new(login, kind, own.into_iter().chain(others.iter().map(ToString::to_string)).collect())
+    }
+}
+
+fn kind_of(job: Job) -> Kind {
+    if job == Job::Archive { Kind::Archive } else { Kind::Backups }
+}
+
+/// A job, while this node has its lock.
+#[derive(Clone)]
+struct Turn {
+    agent: Agent,
+    job: Job,
+    status: Arc<Mutex<Status>>,
+}
+
+impl Turn {
+    fn status(&self) -> Status {
+        locked(&self.status).clone()
+    }
+
+    /// Returns for how long this node need not look again.
+    fn work(&self, lock: &Lock, every_ms: u64) -> Result<Duration, String> {
+        let (Status { location, manifest, .. }, kind) = (self.status(), kind_of(self.job));
+        let mut cutter = self.agent.cutter(kind)?;
+        let own = self.clone();
+        // The store's runtime calls this, and the registry needs one of its own.
+        let stuck = move |why| thread::scope(|scope| drop(scope.spawn(|| own.report(Err(why)))));
+        let repository = Repository::open(&location, manifest == 0, stuck)?;
+        if manifest > 0 && repository.manifests()?.is_empty() {
+            return Err(format!(
+                "{location} lacks what the cluster has written there. All nodes must see the same directory. If it is gone, choose a new location"
+            ));
+        }
+        let mut writing =
+            Writing::open(&repository, (lock, kind), &mut cutter, |what| tracing::error!("{what}"))?;
+        if kind == Kind::Archive {
+            tracing::info!(location, "this node keeps the cluster's archive");
+            return archive::keep(writing, cutter, self).map(|()| Duration::ZERO);
+        }
+        // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
+        let last_ms = writing.manifest.last_moment();
+        if let Some(early_ms) = every_ms.checked_sub(time_of_cluster(&mut cutter)?.saturating_sub(last_ms)) {
+            self.report(Ok((writing.number, last_ms)));
+            return Ok(Duration::from_millis(early_ms));
+        }
+        let moment_ms = backup::make(&mut writing, &mut cutter)?;
+        tracing::info!(location, bytes = repository.stored_bytes(), "a backup of the cluster was made");
+        self.report(Ok((writing.number, moment_ms)));
+        backup::keep_newest(&mut writing, self.agent.config().cluster_backup_keep).map(|()| Duration::ZERO)
+    }
+}
+
+fn time_of_cluster(cutter: &mut Cutter) -> Result<u64, String> {
+    let began = Instant::now();
+    loop {
+        match cutter.whole_cut() {
+            Err(_) if began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
+            cut => return cut.map(|cut| cut.time_ms),
+        }
+    }
+}
+
+impl Host for Turn {
+    fn id(&self) -> &str {
+        &self.agent.id
+    }
+
+    fn config(&self) -> Option<Arc<Config>> {
+        Some(self.agent.config()).filter(|config| config.cluster_archive == self.status().location)
+    }
+
+    fn report(&self, outcome: Result<(u64, u64), String>) {
+        let before = self.status();
+        let status = match outcome {
+            Ok((manifest, moment_ms)) => Status { manifest, moment_ms, error: None, ..before.clone() },
+            Err(why) => Status { error: Some(why), ..before.clone() },
+        };
+        if status == before {
+            return;
+        }
+        match &status.error {
+            Some(why) => tracing::error!(job = self.job.word(), why, "the cluster is not backed up"),
+            None if before.error.is_some() => {
+                tracing::info!(job = self.job.word(), "the cluster is backed up again")
+            }
+            None => {}
+        }
+        self.agent.show(self.job, &status);
+        if let Err(why) = status.write(&self.agent.registry, self.job) {
+            tracing::warn!(why, "the other nodes do not know how far the cluster is backed up");
+        }
+        *locked(&self.status) = status;
+    }
+}

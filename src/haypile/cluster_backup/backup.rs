@@ -1,0 +1,165 @@
+//! `haypile cluster backup`: adds one moment to a location, or lists those that it has.
+
+use super::cut::{Cutter, RETRY_AFTER};
+use super::nodes::{Failure, login_like};
+use super::repository::{Repository, print_stuck};
+use super::writing::Writing;
+use dial::access::Access;
+use haypile_base::limits::cluster_backup::{IDLE_MAX, STALL_MAX};
+use haypile_base::util::progress::{Progress, size};
+use haypile_cluster::backups::{Job, Kind, Lock, Status};
+use haypile_cluster::cli::{ClusterArgs, EtcdLogin};
+use haypile_cluster::registry::AnyRegistry;
+use haypile_replication::archive::fetch::shown;
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// A directory on this machine, or s3://BUCKET/PREFIX. Use the same for each backup, so that only changes are stored.
+    target: String,
+    /// The cluster, as its nodes name it.
+    #[arg(env = "HAYPILE_CLUSTER", required_unless_present = "list")]
+    cluster: Option<String>,
+    /// Afterwards removes all but so many of the newest backups there.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Stores all data again, so that this backup shares nothing with earlier ones.
+    #[arg(long)]
+    full: bool,
+    /// Makes no backup, but shows those that are there, or how far an archive reaches.
+    #[arg(long, conflicts_with_all = ["keep", "full"])]
+    list: bool,
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    etcd: EtcdLogin,
+}
+
+pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options) -> Result<ExitCode, String> {
+    let Some(cluster) = cluster.filter(|_| !list) else { return show(&Repository::existing(&target)?) };
+    let of = ClusterArgs::new(cluster, access, etcd);
+    let (registry, servers) = (of.open()?, of.servers()?);
+    let seeds = servers.iter().map(ToString::to_string).collect();
+    let mut cutter = Cutter::new(login_like(servers[0].clone()), Kind::Backups, seeds)?;
+    let (repository, lock) = (Repository::open(&target, true, print_stuck)?, await_lock(&registry)?);
+    let mut writing = Writing::open(&repository, (&lock, Kind::Backups), &mut cutter, print_stuck)?;
+    if full {
+        writing.manifest.tables.clear();
+        writing.settings = None;
+    }
+    let made = thread::scope(|scope| {
+        let (made, progress) =
+            (scope.spawn(|| make(&mut writing, &mut cutter)), Progress::new("stored", None));
+        while !made.is_finished() {
+            progress.at(repository.stored_bytes());
+            sleep(POLL_EVERY);
+        }
+        made.join().expect("a backup does not panic")
+    });
+    let moment_ms = made.map_err(|why| format!("no backup was made: {why}"))?;
+    println!(
+        "backup of {} in {repository}: {} added",
+        shown(moment_ms),
+        size(repository.stored_bytes() as f64)
+    );
+    let status = Status { location: target, manifest: writing.number, moment_ms, error: None };
+    if let Err(why) = status.write(&registry, Job::Command) {
+        eprintln!("haypile: `cluster status` will not show this backup: {why}");
+    }
+    keep_newest(&mut writing, keep.unwrap_or(0)).map(|()| ExitCode::SUCCESS)
+}
+
+/// The lock of a backup that was killed ends by itself.
+fn await_lock(registry: &AnyRegistry) -> Result<Lock, String> {
+    let began = Instant::now();
+    loop {
+        match Lock::take(registry, Kind::Backups) {
+            Ok(Some(lock)) => return Ok(lock),
+            _ if began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
+            other => return other?.ok_or_else(|| "another backup of this cluster is under way".into()),
+        }
+    }
+}
+
+/// Returns the moment of the backup.
+pub(super) fn make(writing: &mut Writing<'_>, cutter: &mut Cutter) -> Result<u64, String> {
+    // A bucket checks its objects itself, and charges for reading them.
+    writing.forget_lost(!writing.repository.is_bucket())?;
+    writing.manifest.outdated().into_iter().for_each(|name| writing.manifest.slot_mut(name).end = None);
+    let mut failing_since = None;
+    loop {
+        let step = cutter.whole_cut().map_err(Failure::Node).and_then(|cut| {
+            let moment_ms = writing.advance(std::slice::from_ref(&cut))?;
+            if moment_ms.is_none() {
+                keeping_logs(cutter, || writing.read_bases(&cut, writing.lacking()))?;
+            }
+            Ok(moment_ms)
+        });
+        match step {
+            Ok(Some(moment_ms)) => return Ok(moment_ms),
+            Ok(None) => failing_since = None,
+            Err(Failure::Node(_)) if failing_since.get_or_insert_with(Instant::now).elapsed() < STALL_MAX => {
+                sleep(RETRY_AFTER)
+            }
+            Err(Failure::Node(why) | Failure::Other(why)) => return Err(why),
+        }
+    }
+}
+
+/// A single slot may take longer to read than the nodes keep their logs without being asked again.
+fn keeping_logs(cutter: &mut Cutter, work: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+    let (goes_on, ended) = mpsc::channel::<()>();
+    let renew = move || {
+        while ended.recv_timeout(IDLE_MAX / 10) == Err(RecvTimeoutError::Timeout) {
+            cutter.connect();
+        }
+    };
+    thread::scope(|scope| {
+        let _goes_on = goes_on;
+        thread::Builder::new()
+            .spawn_scoped(scope, renew)
+            .map_err(|error| format!("starting a thread: {error}"))?;
+        work()
+    })
+}
+
+/// 0 keeps all.
+pub(super) fn keep_newest(writing: &mut Writing<'_>, count: u32) -> Result<(), String> {
+    if count == 0 {
+        return Ok(());
+    }
+    let first = writing
+        .repository
+        .manifests()
+        .map(|all| all.into_iter().rev().filter(|of| *of <= writing.number).take(count as usize).min());
+    let removed = first.and_then(|first| writing.expire(first.unwrap_or(writing.number)));
+    removed.map_err(|why| format!("the backup is complete, but old ones are not removed: {why}"))
+}
+
+fn show(repository: &Repository) -> Result<ExitCode, String> {
+    let numbers = repository.manifests()?;
+    let (first, last) = numbers
+        .first()
+        .zip(numbers.last())
+        .ok_or_else(|| format!("{repository} has nothing complete yet"))?;
+    if repository.origin()?.1 == Kind::Archive {
+        let from = repository.manifest(*first)?.moments.first().copied().unwrap_or(0);
+        println!("an archive from {} to {}", shown(from), shown(repository.manifest(*last)?.last_moment()));
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("{:<24}  {:>10}  tables", "moment", "size");
+    for number in numbers {
+        let manifest = repository.manifest(number)?;
+        let tables = repository.settings(&manifest)?.tables.into_iter();
+        let names: Vec<_> =
+            tables.map(|table| if table.name.is_empty() { "0".into() } else { table.name }).collect();
+        let bytes: u64 = manifest.extents().map(|extent| extent.bytes).sum();
+        println!("{}  {:>10}  {}", shown(manifest.last_moment()), size(bytes as f64), names.join(" "));
+    }
+    Ok(ExitCode::SUCCESS)
+}

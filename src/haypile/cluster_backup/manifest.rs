@@ -1,0 +1,195 @@
+//! A manifest: where each slot's data is in a location, and which moments can be restored from that.
+
+use haypile_base::slot::set::TableSlots;
+use haypile_base::slot::{Slot, TableId};
+use haypile_cluster::backups::Settings;
+use haypile_cluster::map::all_as_text;
+use haypile_replication::protocol::position::{Position, SlotName};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub const PIECE_BYTES: u64 = 8 << 20;
+/// The low bits of a run's number are random, so that a writer that has lost its lock overwrites nothing.
+const RANDOM_BITS: u32 = 24;
+/// Slots get new bases when their records are longer than all bases and than this. A request counts as some bytes too.
+const RECORDS_MIN_BYTES: u64 = 64 << 20;
+const REQUEST_BYTES: u64 = 256 << 10;
+const LOGS_MAX: usize = 10_000;
+
+/// Some blocks of a *run*, which is what one writer has written in one go. A run is stored in pieces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extent {
+    pub run: u64,
+    pub from: u64,
+    pub bytes: u64,
+}
+
+/// A run, and a number within it.
+pub type Piece = (u64, u64);
+
+impl Extent {
+    /// Its pieces, each with the size that it must have at least.
+    pub fn pieces(self) -> impl Iterator<Item = (Piece, u64)> {
+        let end = self.from + self.bytes;
+        let numbers = (self.from / PIECE_BYTES..end.div_ceil(PIECE_BYTES)).filter(move |_| self.bytes > 0);
+        numbers.map(move |number| ((self.run, number), PIECE_BYTES.min(end - number * PIECE_BYTES)))
+    }
+}
+
+/// The entries of a slot at one position.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Base {
+    pub at: Position,
+    /// Oldest first. Each has what differs from those before it.
+    pub layers: Vec<Extent>,
+    /// The records of distributed transactions, which a restore needs before all other entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<Extent>,
+    /// The later records are in this run and later ones. Earlier runs may have records of another history.
+    pub logs_from: u64,
+}
+
+impl Base {
+    pub fn extents(&self) -> impl Iterator<Item = Extent> {
+        self.layers.iter().copied().chain(self.transactions)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SavedSlot {
+    pub base: Base,
+    /// How far the records reach. None: they cannot be continued, and the slot needs a new base.
+    pub end: Option<Position>,
+    /// It replaces `base` when the records have reached it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Base>,
+}
+
+/// Where a node's logs ended at a cut.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LogEnds {
+    pub boot_id: String,
+    /// By shard.
+    pub ends: Vec<u64>,
+    /// Its slots, by the term of their last record.
+    pub terms: BTreeMap<u64, Slots>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Slots(#[serde(with = "all_as_text")] pub TableSlots);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Ascending, in milliseconds since 1970.
+    pub moments: Vec<u64>,
+    /// The time of the last cut, which need not be a moment.
+    pub cut_ms: u64,
+    pub settings: Extent,
+    pub tables: BTreeMap<TableId, Vec<SavedSlot>>,
+    /// The records of all slots, oldest first.
+    pub logs: Vec<Extent>,
+    /// The logs from this run on were added together with the moments.
+    pub first_run: u64,
+    /// All earlier runs have lower numbers.
+    pub next_run: u64,
+    /// By the id of the node.
+    pub nodes: BTreeMap<String, LogEnds>,
+}
+
+impl Manifest {
+    pub fn last_moment(&self) -> u64 {
+        self.moments.last().copied().unwrap_or(0)
+    }
+
+    pub fn continue_after(&mut self, run: u64) {
+        self.next_run = self.next_run.max(run.saturating_add(1));
+    }
+
+    pub fn begin_run(&mut self) -> u64 {
+        self.next_run += 1 << RANDOM_BITS;
+        self.next_run - fastrand::u64(1..=1 << RANDOM_BITS)
+    }
+
+    /// In the order of `Settings::slots`.
+    pub fn slots(&self) -> impl Iterator<Item = (SlotName, &SavedSlot)> {
+        self.tables
+            .iter()
+            .flat_map(|(table, slots)| (0..).zip(slots).map(|(slot, of)| ((*table, Slot(slot)), of)))
+    }
+
+    pub fn slots_mut(&mut self) -> impl Iterator<Item = &mut SavedSlot> {
+        self.tables.values_mut().flatten()
+    }
+
+    pub fn slot(&self, (table, slot): SlotName) -> Option<&SavedSlot> {
+        self.tables.get(&table)?.get(usize::from(slot.0))
+    }
+
+    pub fn slot_mut(&mut self, (table, slot): SlotName) -> &mut SavedSlot {
+        &mut self.tables.get_mut(&table).expect("only its own slots are changed")[usize::from(slot.0)]
+    }
+
+    pub fn extents(&self) -> impl Iterator<Item = Extent> {
+        let bases = self.slots().flat_map(|(_, slot)| [&slot.base].into_iter().chain(&slot.next));
+        bases.flat_map(Base::extents).chain(self.logs.iter().copied()).chain([self.settings])
+    }
+
+    /// Gives it the tables of these settings. The slots of new ones have this `end`.
+    pub fn set_tables(&mut self, settings: &Settings, end: Option<Position>) {
+        let mut before = std::mem::take(&mut self.tables);
+        for table in &settings.tables {
+            let known = before.remove(&table.number).filter(|slots| slots.len() == usize::from(table.slots));
+            let new = || vec![SavedSlot { end, ..SavedSlot::default() }; table.slots.into()];
+            self.tables.insert(table.number, known.unwrap_or_else(new));
+        }
+    }
+
+    /// Drops what only moments before the last cut need.
+    pub fn trim(&mut self) {
+        let (next_run, mut needed_from) = (self.next_run, self.next_run);
+        for slot in self.slots_mut() {
+            let Some(end) = slot.end else { continue };
+            // Of another term, it may have records that were lost.
+            if let Some(next) =
+                slot.next.take_if(|next| !next.at.is_after(end)).filter(|next| next.at.term == end.term)
+            {
+                slot.base = next;
+            }
+            if slot.base.at == end {
+                slot.base.logs_from = next_run;
+            }
+            needed_from = needed_from.min(slot.base.logs_from);
+        }
+        self.logs.retain(|log| log.run >= needed_from);
+    }
+
+    /// If a restore would have to read too many records: the slots that need the older half of them.
+    pub fn outdated(&self) -> Vec<SlotName> {
+        let bases: u64 =
+            self.slots().flat_map(|(_, slot)| slot.base.extents()).map(|extent| extent.bytes).sum();
+        let records: u64 = self.logs.iter().map(|log| log.bytes + REQUEST_BYTES).sum();
+        if records <= bases.max(RECORDS_MIN_BYTES) && self.logs.len() <= LOGS_MAX {
+            return Vec::new();
+        }
+        let middle = self.logs[self.logs.len() / 2].run;
+        let old = self.slots().filter(|(_, slot)| slot.base.logs_from <= middle && slot.next.is_none());
+        old.map(|(name, _)| name).collect()
+    }
+
+    /// Forgets the extents that are lost, so that the slots that need them are read anew. Returns how many these are.
+    pub fn forget(&mut self, mut is_lost: impl FnMut(Extent) -> bool) -> usize {
+        let (last_lost, mut count) = (self.logs.iter().rfind(|log| is_lost(**log)).map(|log| log.run), 0);
+        if is_lost(self.settings) {
+            self.settings = Extent::default();
+        }
+        for slot in self.slots_mut() {
+            slot.next.take_if(|next| next.extents().any(&mut is_lost));
+            if slot.base.extents().any(&mut is_lost) {
+                (*slot, count) = (SavedSlot::default(), count + 1);
+            } else if last_lost >= Some(slot.base.logs_from) {
+                (slot.end, count) = (None, count + 1);
+            }
+        }
+        count
+    }
+}

@@ -1,0 +1,293 @@
+//! Finds a moment in a location, and reads the entries that slots had then.
+
+use super::changes::Changes;
+use super::manifest::{Base, Manifest};
+use super::merge::{Layer, Merged};
+use super::nodes::in_parallel;
+use super::repository::{Repository, piece_name};
+use bytes::Bytes;
+use haypile_base::slot::{TableId, set};
+use haypile_base::util::progress::Progress;
+use haypile_cluster::backups::{Kind, Settings};
+use haypile_control::cluster_backup::items::{Item, Record};
+use haypile_frontend::conn::committed_effects;
+use haypile_replication::archive::fetch::shown;
+use haypile_replication::protocol::position::SlotName;
+use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
+use haypile_storage::store::transaction_records::is_record;
+use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::{Entry, Row};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// An archive's last moment before a time stands for that time, unless it is further away.
+const DISTANCE_MAX_MS: u64 = 30_000;
+const CHANGES_MAX_BYTES: usize = 256 << 20;
+/// How many missing pieces an error names.
+const NAMED_MAX: usize = 10;
+
+/// The place among `numbers` of the first manifest that has this time or a later one.
+pub(super) fn first_reaching(
+    repository: &Repository,
+    numbers: &[u64],
+    time_ms: u64,
+) -> Result<usize, String> {
+    let mut read = Ok(());
+    let is_earlier = |number: &u64| {
+        repository.manifest(*number).map_err(|why| read = Err(why)).is_ok_and(|of| of.last_moment() < time_ms)
+    };
+    let at = numbers.partition_point(is_earlier);
+    read.map(|()| at)
+}
+
+pub struct Moment<'r> {
+    repository: &'r Repository,
+    manifest: Manifest,
+    pub(super) time_ms: u64,
+    pub(super) settings: Settings,
+}
+
+impl<'r> Moment<'r> {
+    /// The last one, or the last at or before a time.
+    pub fn choose(repository: &'r Repository, at_ms: Option<u64>) -> Result<Moment<'r>, String> {
+        let (numbers, is_archive) = (repository.manifests()?, repository.origin()?.1 == Kind::Archive);
+        let at = at_ms.map_or(Ok(numbers.len()), |at_ms| first_reaching(repository, &numbers, at_ms))?;
+        let (mut chosen, mut next_ms) = (None, None);
+        for number in numbers.iter().take(at + 1).skip(at.saturating_sub(1)) {
+            let manifest = repository.manifest(*number)?;
+            let (before, after) = manifest
+                .moments
+                .split_at(manifest.moments.partition_point(|time| at_ms.is_none_or(|at| *time <= at)));
+            next_ms = after.first().copied();
+            chosen = before.last().copied().map(|time_ms| (time_ms, manifest)).or(chosen);
+        }
+        let Some((time_ms, manifest)) = chosen else {
+            return Err(match next_ms {
+                Some(first_ms) => format!("{repository} begins at {}", shown(first_ms)),
+                None => format!("{repository} has nothing complete yet"),
+            });
+        };
+        match (at_ms.filter(|_| is_archive).map_or(0, |at_ms| at_ms - time_ms), next_ms) {
+            (1.., None) => Err(format!("{repository} reaches to {}", shown(time_ms))),
+            (DISTANCE_MAX_MS.., Some(next_ms)) => Err(format!(
+                "{repository} has no moment between {} and {}: choose one of these",
+                shown(time_ms),
+                shown(next_ms)
+            )),
+            _ => Ok(Moment { repository, settings: repository.settings(&manifest)?, manifest, time_ms }),
+        }
+    }
+
+    /// Names the pieces that these tables need and that are missing.
+    fn check_pieces(&self, tables: &BTreeSet<TableId>) -> Result<(), String> {
+        let (pieces, Manifest { logs, .. }) = (self.repository.pieces()?, &self.manifest);
+        let mut missing: BTreeSet<_> = logs.iter().filter_map(|log| pieces.lacking(*log)).collect();
+        let (last_lost, mut slots) = (missing.last().map(|(run, _)| *run), Vec::new());
+        for (name, slot) in self.manifest.slots() {
+            let Base { layers, transactions, logs_from, .. } = &slot.base;
+            let extents = layers.iter().filter(|_| tables.contains(&name.0)).chain(transactions);
+            let lacking: Vec<_> = extents.filter_map(|extent| pieces.lacking(*extent)).collect();
+            slots.extend((!lacking.is_empty() || last_lost >= Some(*logs_from)).then_some(name));
+            missing.extend(lacking);
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let more = (missing.len() > NAMED_MAX).then(|| format!("{} more", missing.len() - NAMED_MAX));
+        let names: Vec<_> = missing.into_iter().take(NAMED_MAX).map(piece_name).chain(more).collect();
+        let slots = set::shown_all(&set::of(slots));
+        Err(format!(
+            "slots {slots} cannot be restored. Missing or cut off in {}: {}",
+            self.repository,
+            names.join(", ")
+        ))
+    }
+
+    /// Reads all records. `within` is the directory for a temporary file.
+    pub(super) fn read(&self, tables: BTreeSet<TableId>, within: &Path) -> Result<Data<'_>, String> {
+        assert!(
+            self.manifest.slots().map(|(name, _)| name).eq(self.settings.slots()),
+            "a manifest has all slots"
+        );
+        self.check_pieces(&tables)?;
+        let changes = Changes::new(within, CHANGES_MAX_BYTES);
+        let mut data =
+            Data { moment: self, tables, changes, transactions: BTreeMap::new(), indexes: BTreeMap::new() };
+        for (name, slot) in self.manifest.slots() {
+            data.indexes.insert(name, slot.base.at.index);
+            for item in slot.base.transactions.iter().flat_map(|extent| self.repository.items(*extent)) {
+                let Item::Entry((false, key), Some(row)) = item? else {
+                    return Err(self.damaged(name, "a row is expected"));
+                };
+                let row = Row::decode(&row).map_err(|why| self.damaged(name, why.0))?;
+                data.transactions.entry(name).or_default().insert(key, row);
+            }
+        }
+        let progress =
+            Progress::new("reading records", Some(self.manifest.logs.iter().map(|log| log.bytes).sum()));
+        for log in &self.manifest.logs {
+            for item in self.repository.items(*log) {
+                let record = record_of(item)?;
+                let base = self.manifest.slot(record.slot).map(|slot| &slot.base);
+                if record.cut_ms <= self.time_ms
+                    && base.is_some_and(|base| log.run >= base.logs_from && record.at.index > base.at.index)
+                {
+                    data.apply(record)?;
+                }
+            }
+            progress.add(log.bytes);
+        }
+        let rows = std::mem::take(&mut data.transactions).into_iter();
+        let rows = rows.flat_map(|((table, slot), rows)| {
+            rows.into_iter().map(move |(name, row)| (table, slot, name, row))
+        });
+        let effects = committed_effects(rows.collect())
+            .ok_or("the record of a transaction over nodes cannot be read")?;
+        effects.into_iter().try_for_each(|effect| data.apply_effect(effect))?;
+        Ok(data)
+    }
+
+    fn damaged(&self, (table, slot): SlotName, why: &str) -> String {
+        format!("{}: slot {} of table {} cannot be restored: {why}", self.repository, slot.0, table.0)
+    }
+
+    /// Reads everything that a restore would.
+    pub fn verify(&self, within: &Path) -> Result<String, String> {
+        let data = self.read(self.manifest.tables.keys().copied().collect(), within)?;
+        let progress = Progress::new("verifying", None);
+        let count_keys = |name| {
+            let (mut entries, mut keys, mut bytes) = (data.entries(name)?, 0, 0);
+            while let Some(((element, key), value)) = entries.next_entry()? {
+                (keys, bytes) = (keys + u64::from(!element), bytes + key.len() + value.len());
+                Entry { element, key, value }.parts().map_err(|why| self.damaged(name, why))?;
+            }
+            progress.add(bytes as u64);
+            Ok(keys)
+        };
+        let keys = in_parallel(self.settings.slots(), count_keys).into_iter().sum::<Result<u64, String>>()?;
+        Ok(format!("{}: can be restored as of {}, with {keys} keys", self.repository, shown(self.time_ms)))
+    }
+}
+
+fn record_of(item: Result<Item, String>) -> Result<Record, String> {
+    if let Item::Record(record) = item? {
+        Ok(record)
+    } else {
+        Err("a log has something else than records".into())
+    }
+}
+
+/// The data of some tables at a moment.
+pub(super) struct Data<'m> {
+    moment: &'m Moment<'m>,
+    tables: BTreeSet<TableId>,
+    changes: Changes,
+    /// The prepare records and decisions of all tables, since a transaction may be decided in any.
+    transactions: BTreeMap<SlotName, BTreeMap<Bytes, Row>>,
+    /// Of the last record of each slot.
+    indexes: BTreeMap<SlotName, u64>,
+}
+
+impl Data<'_> {
+    fn apply(&mut self, Record { slot, at, body, .. }: Record) -> Result<(), String> {
+        let moment = self.moment;
+        if self.indexes.insert(slot, at.index) != Some(at.index - 1) {
+            return Err(moment.damaged(slot, &format!("the record before {} is missing", at.index)));
+        }
+        for operation in BodyReader::new(body).map_err(|why| moment.damaged(slot, why.0))? {
+            match operation.map_err(|why| moment.damaged(slot, why.0))? {
+                Operation::Effect(effect) if (effect.table, effect.slot) == slot => {
+                    self.apply_effect(effect)?
+                }
+                Operation::SlotWide(SlotWide::Flush { table, slots }) => {
+                    if table == slot.0 && slots.iter().any(|range| range.holds(slot.1)) {
+                        self.changes.flush(slot);
+                        self.transactions.remove(&slot);
+                    }
+                }
+                _ => return Err(moment.damaged(slot, "a record concerns another slot")),
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_effect(&mut self, Effect { table, slot, name, change, .. }: Effect) -> Result<(), String> {
+        let (slot, name) = ((table, slot), Bytes::copy_from_slice(&name));
+        let (key, value) = match change {
+            change if is_record(&name) => {
+                let rows = self.transactions.entry(slot).or_default();
+                drop(if let Change::Put(row) = change { rows.insert(name, row) } else { rows.remove(&name) });
+                return Ok(());
+            }
+            _ if !self.tables.contains(&table) => return Ok(()),
+            Change::Put(row) => {
+                let mut encoded = Vec::new();
+                row.encode_into(&mut encoded);
+                ((false, name), Some(encoded.into_boxed_slice().into()))
+            }
+            Change::Delete => ((false, name), None),
+            Change::Element { version, sub, value } => (
+                (true, Entry::element_key(&name, version, &sub)),
+                value.as_deref().map(Bytes::copy_from_slice),
+            ),
+        };
+        self.changes.set(slot, key, value)
+    }
+
+    /// No slot had a higher one.
+    pub fn highest_index(&self) -> u64 {
+        self.indexes.values().copied().max().unwrap_or(0)
+    }
+
+    pub fn entries(&self, slot: SlotName) -> Result<Merged<'_>, String> {
+        assert!(self.tables.contains(&slot.0), "the records of this table were read");
+        let Moment { repository, manifest, .. } = self.moment;
+        let layers = &manifest
+            .slot(slot)
+            .ok_or_else(|| self.moment.damaged(slot, "there is no such slot"))?
+            .base
+            .layers;
+        Merged::new(
+            self.changes.over(
+                slot,
+                layers.iter().map(|layer| Box::new(repository.items(*layer)) as Layer<'_>).collect(),
+            ),
+        )
+    }
+}
+
+/// Shows the records that may have been written in a period, each with the last moment before it. The records of each slot
+/// are in order.
+pub fn each_record<E: From<String>>(
+    repository: &Repository,
+    (since_ms, until_ms): (u64, u64),
+    mut show: impl FnMut(Record, u64) -> Result<(), E>,
+) -> Result<(), E> {
+    if repository.origin()?.1 != Kind::Archive {
+        return Err(format!("{repository} has backups, and only an archive has all records").into());
+    }
+    let numbers = repository.manifests()?;
+    let (mut moments, mut next_run) = (Vec::new(), None);
+    for number in &numbers[first_reaching(repository, &numbers, since_ms)?.saturating_sub(1)..] {
+        let manifest = repository.manifest(*number)?;
+        let from_run = next_run.replace(manifest.next_run).unwrap_or(manifest.first_run);
+        moments = moments.pop().into_iter().chain(manifest.moments.iter().copied()).collect();
+        for item in
+            manifest.logs.iter().filter(|log| log.run >= from_run).flat_map(|log| repository.items(*log))
+        {
+            let record = record_of(item)?;
+            let before_ms = moments[..moments.partition_point(|time| *time < record.cut_ms)].last();
+            if let Some(before_ms) =
+                before_ms.filter(|before_ms| **before_ms < until_ms && record.cut_ms >= since_ms)
+            {
+                show(record, *before_ms)?;
+            }
+        }
+        if manifest.last_moment() >= until_ms {
+            return Ok(());
+        }
+    }
+    let end = moments.pop().map_or("nothing".into(), shown);
+    eprintln!("{repository} reaches to {end} so far");
+    Ok(())
+}

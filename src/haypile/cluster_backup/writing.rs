@@ -1,0 +1,251 @@
+//! What a backup and the archive have in common: they go on from the last manifest of a location, add records and bases,
+//! write the next manifest, and remove old ones.
+
+use super::bases::{Read, Reader};
+use super::cut::{Cut, Cutter};
+use super::manifest::{Extent, Manifest, SavedSlot};
+use super::nodes::{ANSWER_WAIT, Failure, Login, Node, in_parallel};
+use super::records;
+use super::repository::Repository;
+use haypile_base::slot::set;
+use haypile_cluster::backups::{Kind, Lock, Settings};
+use haypile_control::cluster_backup::messages::Request;
+use haypile_replication::protocol::position::{Position, SlotName};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long bases are read at a time.
+const BASES_FOR: Duration = Duration::from_secs(20);
+/// It gives up when it has read a slot so many times without reaching a moment.
+const READS_MAX: u32 = 5;
+/// Records that take longer to store are many.
+const BUSY_AFTER: Duration = Duration::from_secs(3);
+
+pub struct Writing<'r> {
+    pub repository: &'r Repository,
+    /// What the next manifest begins with.
+    pub manifest: Manifest,
+    /// The number of the last one, or 0.
+    pub number: u64,
+    /// What `Manifest::settings` has.
+    pub settings: Option<Arc<Settings>>,
+    /// It cannot go on, for example because another process may have written since.
+    pub has_ended: bool,
+    /// There may be so many records that the nodes are best read at once, although that makes more pieces.
+    pub is_busy: bool,
+    /// Since the last moment.
+    reads: BTreeMap<SlotName, u32>,
+    lock: &'r Lock,
+    login: Login,
+    cluster: String,
+    kind: Kind,
+    /// Tells the operator of something that has been put right.
+    warn: fn(String),
+}
+
+impl<'r> Writing<'r> {
+    pub fn open(
+        repository: &'r Repository,
+        (lock, kind): (&'r Lock, Kind),
+        cutter: &mut Cutter,
+        warn: fn(String),
+    ) -> Result<Writing<'r>, String> {
+        repository.claim(cutter.cluster(), kind)?;
+        let number = repository.manifests()?.pop().unwrap_or(0);
+        let mut manifest = if number == 0 { Manifest::default() } else { repository.manifest(number)? };
+        if number == 0 {
+            // Their manifests may only have been moved, so these pieces stay until the first new manifest expires.
+            manifest.continue_after(repository.pieces()?.last_run());
+        }
+        manifest.trim();
+        cutter.continue_after(manifest.cut_ms);
+        // Settings that cannot be read are stored again.
+        let (settings, next_run) = (repository.settings(&manifest).ok().map(Arc::new), manifest.next_run);
+        let (login, cluster) = (cutter.login(), cutter.cluster().to_owned());
+        let mut writing = Writing {
+            repository,
+            manifest,
+            number,
+            settings,
+            has_ended: false,
+            is_busy: true,
+            reads: BTreeMap::new(),
+            lock,
+            login,
+            cluster,
+            kind,
+            warn,
+        };
+        repository.remove_pieces(|(run, _)| run >= next_run, || writing.check())?;
+        Ok(writing)
+    }
+
+    /// Checks that this process may still write, and that the location is still there: a directory may have been unmounted.
+    pub fn check(&mut self) -> Result<(), String> {
+        self.has_ended |= !self.lock.is_held()?;
+        if self.has_ended {
+            return Err(
+                "the registry was out of reach for too long, so another process may be writing there".into(),
+            );
+        }
+        self.repository.check_owner(&self.cluster, self.kind)
+    }
+
+    /// Makes sure that the next manifest builds on nothing that is missing, or with `reads` damaged.
+    pub fn forget_lost(&mut self, reads: bool) -> Result<(), String> {
+        let (repository, pieces) = (self.repository, self.repository.pieces()?);
+        let is_lost = |extent| {
+            pieces.lacking(extent).is_some() || reads && repository.blocks(extent).any(|block| block.is_err())
+        };
+        let count = self.manifest.forget(is_lost);
+        self.settings.take_if(|_| self.manifest.settings == Extent::default());
+        if count > 0 {
+            (self.warn)(format!(
+                "{repository} has lost data of {count} slots, so earlier moments cannot be restored. They are stored again"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The slots that need a new base.
+    pub fn lacking(&self) -> Vec<SlotName> {
+        self.manifest.slots().filter(|(_, slot)| slot.end.is_none()).map(|(name, _)| name).collect()
+    }
+
+    /// Stores the records up to these cuts, which have the same settings. Writes a manifest if any of them can be restored,
+    /// and returns the last such.
+    pub fn advance(&mut self, cuts: &[Cut]) -> Result<Option<u64>, Failure> {
+        let last = &cuts[cuts.len() - 1];
+        if self.settings.as_ref() != Some(&last.settings) {
+            self.manifest.settings =
+                self.repository.add_settings(self.manifest.begin_run(), &last.settings)?;
+            self.settings = Some(last.settings.clone());
+        }
+        // All records of a table that was added a moment ago are in the logs, and a base would leave a gap.
+        let is_new = self.kind == Kind::Archive && !self.manifest.tables.is_empty();
+        self.manifest.set_tables(&last.settings, is_new.then(Position::default));
+        self.manifest.trim();
+        let (mut next, began, stored_bytes) =
+            (self.manifest.clone(), Instant::now(), self.repository.stored_bytes());
+        let followed = records::follow(&mut next, cuts, (self.repository, &self.login), self.is_busy);
+        next.first_run = std::mem::replace(&mut self.manifest.next_run, next.next_run);
+        self.is_busy = self.kind == Kind::Backups || began.elapsed() > BUSY_AFTER;
+        followed.inspect_err(|_| self.discard(next.first_run, stored_bytes))?;
+        let moment_ms = next.moments.last().copied();
+        if moment_ms.is_some() {
+            self.check()?;
+            self.has_ended = !self.repository.add_manifest(self.number + 1, &next)?;
+            if self.has_ended {
+                return Err(format!("another process has written to {}", self.repository).into());
+            }
+            self.number += 1;
+            self.reads.clear();
+        }
+        next.trim();
+        self.manifest = next;
+        self.keep_logs(last, self.kind == Kind::Archive || moment_ms.is_none());
+        Ok(moment_ms)
+    }
+
+    /// Removes what a failed attempt has stored in vain, given `next_run` and `stored_bytes` before it.
+    fn discard(&mut self, first_run: u64, stored_bytes: u64) {
+        let (repository, used) =
+            (self.repository, BTreeSet::from_iter(self.manifest.extents().map(|extent| extent.run)));
+        if repository.stored_bytes() > stored_bytes
+            && let Err(why) =
+                repository.remove_pieces(|(run, _)| run >= first_run && !used.contains(&run), || self.check())
+        {
+            tracing::debug!(why, "the pieces of a failed attempt stay until they expire");
+        }
+    }
+
+    /// Has the nodes keep their logs from a cut on, or no longer.
+    fn keep_logs(&self, cut: &Cut, keeps: bool) {
+        let asked = in_parallel(&cut.nodes, |(id, at)| {
+            let request = Request::KeepLog {
+                kind: self.kind,
+                from: Some(if keeps { at.logs.ends.clone() } else { Vec::new() }),
+            };
+            Node::connect(&self.login, Some(id), &at.address, ANSWER_WAIT)?.ask(&request, &[])
+        });
+        for why in asked.into_iter().filter_map(Result::err) {
+            tracing::debug!(why, "a node keeps as much of its log as before");
+        }
+    }
+
+    /// Reads bases of some of these slots from their primaries at a cut. Fails if it gets none.
+    pub fn read_bases(&mut self, cut: &Cut, slots: Vec<SlotName>) -> Result<(), Failure> {
+        if slots.iter().any(|slot| self.reads.get(slot) >= Some(&READS_MAX)) {
+            self.has_ended = true;
+            return Err(Failure::Other(
+                "the nodes drop their logs before these are read: raise archive_backlog_bytes".into(),
+            ));
+        }
+        let (slots, first_run, stored_bytes) =
+            (set::of(slots), self.manifest.next_run, self.repository.stored_bytes());
+        let by_node = cut.nodes.iter().map(|(id, at)| (id, &at.address, set::common(&slots, &at.served.0)));
+        let by_node: Vec<_> = by_node
+            .filter(|(.., slots)| set::count(slots) > 0)
+            .map(|of| (of, self.manifest.begin_run()))
+            .collect();
+        let reader = Reader {
+            repository: self.repository,
+            manifest: &self.manifest,
+            until: Instant::now() + BASES_FOR,
+        };
+        let all = in_parallel(by_node, |((id, address, slots), run)| {
+            match Node::connect(&self.login, Some(id), address, ANSWER_WAIT) {
+                Ok(mut node) => reader.read(&mut node, slots, run),
+                Err(why) => Ok(Read { failure: Some(why), ..Read::default() }),
+            }
+        });
+        let (mut count, mut failure, mut stored) = (0, None, Ok(()));
+        for read in all.into_iter().filter_map(|read| read.map_err(|why| stored = Err(why)).ok()) {
+            count += read.bases.len() + read.unreadable.len();
+            failure = failure.or(read.failure.clone());
+            self.take(read);
+        }
+        if failure.is_some() || stored.is_err() {
+            self.discard(first_run, stored_bytes);
+        }
+        stored?;
+        if count > 0 {
+            Ok(())
+        } else {
+            Err(Failure::Node(failure.unwrap_or_else(|| "the primaries do not send their slots".into())))
+        }
+    }
+
+    fn take(&mut self, Read { bases, unreadable, .. }: Read) {
+        if let Some((_, why)) = unreadable.first() {
+            (self.warn)(format!(
+                "{why}. Earlier moments cannot be restored, and {} slots are stored again",
+                unreadable.len()
+            ));
+        }
+        unreadable.into_iter().for_each(|(name, _)| *self.manifest.slot_mut(name) = SavedSlot::default());
+        for (name, base) in bases {
+            *self.reads.entry(name).or_default() += 1;
+            match self.manifest.slot_mut(name) {
+                // The cuts that wait may be older than the new base.
+                SavedSlot { end: Some(end), next, .. } if !end.is_after(base.at) => *next = Some(base),
+                slot => *slot = SavedSlot { end: Some(base.at), base, next: None },
+            }
+        }
+    }
+
+    /// Removes the manifests before the one with this number, and the pieces that only they need.
+    pub fn expire(&mut self, first_kept: u64) -> Result<(), String> {
+        assert!(first_kept <= self.number, "the last manifest stays");
+        let (repository, oldest) = (self.repository, self.repository.manifest(first_kept)?);
+        self.check()?;
+        repository.remove_manifests(&Vec::from_iter(
+            repository.manifests()?.into_iter().filter(|number| *number < first_kept),
+        ))?;
+        let extents = oldest.extents().chain(self.manifest.extents());
+        let needed: BTreeSet<_> = extents.flat_map(Extent::pieces).map(|(piece, _)| piece).collect();
+        repository
+            .remove_pieces(|piece| piece.0 < oldest.next_run && !needed.contains(&piece), || self.check())
+    }
+}

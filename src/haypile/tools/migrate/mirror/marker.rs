@@ -1,0 +1,159 @@
+//! The key in the target that names the program which writes there, and the checks before it is set.
+
+use super::side::Side;
+use super::side::primary::Request;
+use crate::tools::migrate::libraries::Libraries;
+use crate::tools::migrate::source::link::Ended;
+use crate::tools::migrate::target::by_key::DbKey;
+use dial::access::Server;
+use dial::client::{Failure, Reply};
+use haypile_replication::from_redis::rdb::readable;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub const IMPORT: &str = "haypile:import";
+pub const EXPORT: &str = "haypile:export";
+/// A server that takes longer for a write counts as paused.
+const WRITE_WAIT: Duration = Duration::from_secs(5);
+
+/// The refusal of a source that has one of these keys. It may be incomplete, and what it lacks would be deleted from the
+/// only side that has it.
+pub fn unfinished(source: &str, key: &str) -> String {
+    format!(
+        "{source} is itself the target of a migration that has not finished. If that has ended, and clients use it, DEL {key} there"
+    )
+}
+
+pub(super) struct Marker {
+    key: &'static str,
+    /// A random id of this process, and then `from`.
+    value: String,
+    /// The source of an import and its fingerprint. While both are the same, it has lost no keys, and the import may be
+    /// repeated without `--replace`. An export may not: if the cluster has failed, clients have gone to the Redis without a
+    /// cutover.
+    from: Option<String>,
+}
+
+impl Marker {
+    pub fn of_import(source: &Server, fingerprint: u64) -> Marker {
+        let from = format!("{source} {fingerprint:016x}");
+        Marker { key: IMPORT, value: format!("{:016x} {from}", fastrand::u64(..)), from: Some(from) }
+    }
+
+    pub fn of_export() -> Marker {
+        Marker { key: EXPORT, value: format!("{:016x}", fastrand::u64(..)), from: None }
+    }
+
+    pub fn name(&self) -> DbKey {
+        DbKey { db: 0, key: self.key.into() }
+    }
+
+    /// Sets the marker, unless the migration has to be refused.
+    pub fn claim(&self, source: &mut dyn Side, target: &mut dyn Side, replaces: bool) -> Result<(), String> {
+        for key in [IMPORT, EXPORT] {
+            if ask(source, 0, &["EXISTS", key])?.number() > 0 {
+                return Err(unfinished(source.name(), key));
+            }
+        }
+        if let Some(server) = paused(source)? {
+            return Err(format!(
+                "{server} holds writes, as it does after this migration has finished. A repeat would undo all that clients \
+                 have written to {} since. Only if none has switched, send CLIENT UNPAUSE to each primary of {}, and try again",
+                target.name(),
+                source.name()
+            ));
+        }
+        let before = ask(target, 0, &["GET", self.key])?.text();
+        let is_repeated = before.split_once(' ').is_some_and(|(_, from)| Some(from) == self.from.as_deref());
+        if !replaces && !is_repeated {
+            let warning = match before.is_empty() {
+                true => "",
+                false => {
+                    ". They are from an earlier attempt, and the last copy of whatever its source has lost since"
+                }
+            };
+            if let Some(contents) = contents(&source.libraries()?, target)? {
+                return Err(format!("{} has {contents}: --replace drops them all{warning}", target.name()));
+            }
+        }
+        for (address, db) in source.databases() {
+            if source.ask_at(&address, db, &[b"RANDOMKEY"])? != Reply::Nil {
+                let selected = ask(target, db, &["EXISTS", self.key]);
+                selected.map_err(|why| format!("{} has keys in database {db}, but {why}", source.name()))?;
+            }
+        }
+        // The pause is not ended here: the writes that it holds would be confirmed to their clients, and then overwritten.
+        if let Some(server) = paused(target)? {
+            return Err(format!(
+                "{server} holds writes, as it does after a migration. When all its clients have left, send CLIENT UNPAUSE to each master"
+            ));
+        }
+        let condition: &[&str] = match (replaces, is_repeated) {
+            (true, _) => &[],
+            (false, true) => &["XX"],
+            (false, false) => &["NX"],
+        };
+        match ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? {
+            Reply::Nil => Err(self.overtaken(target)),
+            _ => Ok(()),
+        }
+    }
+
+    /// `Ended::Failed` if the target has another marker or none.
+    pub fn check(&self, target: &mut dyn Side) -> Result<(), Ended> {
+        match ask(target, 0, &["GET", self.key]).map_err(Ended::Lost)?.text() == self.value {
+            true => Ok(()),
+            false => Err(Ended::Failed(self.overtaken(target))),
+        }
+    }
+
+    pub fn remove(&self, target: &mut dyn Side) -> Result<(), Ended> {
+        self.check(target)?;
+        ask(target, 0, &["DEL", self.key]).map(drop).map_err(Ended::Lost)
+    }
+
+    fn overtaken(&self, target: &dyn Side) -> String {
+        format!(
+            "{} has changed in {}: another program writes there, or it has lost keys",
+            self.key,
+            target.name()
+        )
+    }
+}
+
+/// `words[1]` is the key.
+fn ask(side: &mut dyn Side, db: u32, words: &[&str]) -> Result<Reply, String> {
+    let name = DbKey { db, key: words[1].into() };
+    Ok(side.ask(&[Request::new(&name, words)]).remove(0)?.replies.remove(0))
+}
+
+/// Names all databases and libraries of the target in which something would be overwritten or deleted.
+fn contents(wanted: &Libraries, target: &mut dyn Side) -> Result<Option<String>, String> {
+    let mut keys = BTreeMap::new();
+    for (address, db) in target.databases() {
+        if let Reply::Text(key) = target.ask_at(&address, db, &[b"RANDOMKEY"])? {
+            keys.insert(db, format!("keys, such as \"{}\" in database {db}", readable(&key)));
+        }
+    }
+    let mut all: Vec<String> = keys.into_values().collect();
+    all.extend(target.libraries()?.beyond(wanted).map(|name| format!("the library {name}")));
+    Ok((!all.is_empty()).then(|| all.join(", and ")))
+}
+
+/// A primary that holds writes.
+fn paused(side: &mut dyn Side) -> Result<Option<Server>, String> {
+    for server in side.primaries().iter().map(|primary| &primary.server) {
+        let mut client = server.client(WRITE_WAIT).map_err(|why| format!("{server}: {why}"))?;
+        // A pause holds this like a write, but it needs no slot.
+        match client.ask(&["PUBLISH", "haypile:probe", ""]) {
+            Ok(_) => {}
+            Err(Failure::Refused(why)) => {
+                return Err(format!(
+                    "{server} refuses PUBLISH haypile:probe, which shows whether it is paused: {why}"
+                ));
+            }
+            Err(Failure::Lost(_)) => return Ok(Some(server.clone())),
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,138 @@
+//! Keeps a target equal to a source, while the keys of both may move between servers: a cluster that follows a Redis
+//! Cluster, or a Redis or Redis Cluster that follows a cluster.
+//!
+//! The replication streams of several primaries have no common order, and a key that migrates is deleted in one and
+//! created in another. So a stream only says *which* keys have changed. Their values are read as a client would read them,
+//! wherever they are by then, and one thread writes them. Large values are the exception: see `copy`.
+//!
+//! Whatever can change keys without naming them is a *disruption*: a failover or a move of slots on either side, a lost
+//! connection, FLUSHALL. All keys are then compared, while new writes go on following. The first copy is such a comparison
+//! too, so nothing has to be stored for a restart.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `feed` | the replication links to the source's primaries |
+//! | `side` | a cluster or a Redis, as a client sees it |
+//! | `pending` | the keys that have to be copied |
+//! | `marker` | the key that names the running program, and what is refused at the start |
+//! | `copy` | copies and compares keys |
+//! | `follow` | the main loop |
+//! | `cutover` | the switch of the clients |
+//!
+//! # Invariant
+//!
+//! If a comparison has begun while all links were up, and has ended, and there has been no disruption since its
+//! beginning, then each key that differs is pending, or will be named by a link.
+
+mod copy;
+mod cutover;
+mod feed;
+mod follow;
+pub mod marker;
+mod pending;
+mod side;
+
+use super::source::SKIP_OPTION;
+use super::source::link::Ended;
+use crate::tools::operator::typed;
+use copy::Copier;
+use dial::access::Server;
+use follow::Follower;
+use haypile_cluster::cli::ClusterArgs;
+use marker::Marker;
+use side::haypile::Haypile;
+use side::redis::Redis;
+use side::{Role, Side};
+use std::process::ExitCode;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How often the lag is measured, and from when on it is printed.
+const MEASURE_EVERY: Duration = Duration::from_secs(60);
+const LAG_SHOWN: Duration = Duration::from_secs(5);
+
+/// The options of the command line.
+#[derive(Clone, Copy)]
+pub struct Choices {
+    pub replace: bool,
+    pub finish: bool,
+    pub skip_unsupported: bool,
+}
+
+/// Imports the Redis Cluster of which `server` is a node.
+pub fn import(server: Server, of: &ClusterArgs, choices: Choices) -> Result<ExitCode, String> {
+    let mut source = Redis::open(server.clone(), Role::Source)?;
+    let marker = Marker::of_import(&server, source.fingerprint());
+    for index in source.search_indexes()? {
+        if !choices.skip_unsupported {
+            return Err(format!(
+                "haypile does not support the search index {index}: {SKIP_OPTION} leaves it out"
+            ));
+        }
+        println!("left out: search index {index}");
+    }
+    run(Box::new(source), Box::new(Haypile::open(of, Role::Target)?), marker, choices)
+}
+
+/// Exports to `server`, or to the Redis Cluster of which it is a node.
+pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<ExitCode, String> {
+    let (source, target) = (Haypile::open(of, Role::Source)?, Redis::open(server, Role::Target)?);
+    run(Box::new(source), Box::new(target), Marker::of_export(), choices)
+}
+
+fn run(
+    mut source: Box<dyn Side>,
+    mut target: Box<dyn Side>,
+    marker: Marker,
+    choices: Choices,
+) -> Result<ExitCode, String> {
+    marker.claim(&mut *source, &mut *target, choices.replace)?;
+    let (from, to) = (source.name(), target.name());
+    let copier = Copier::new(source, target, marker.name(), choices.skip_unsupported);
+    match follow(&mut Follower::new(copier, marker)?, choices.finish) {
+        Ok(()) => Ok(ExitCode::SUCCESS),
+        Err(Ended::Stopped) => {
+            println!("ended. Nothing has changed in {from}, and {to} follows it no longer");
+            Ok(ExitCode::FAILURE)
+        }
+        Err(ended) => Err(ended.why()),
+    }
+}
+
+/// Returns when the clients can switch.
+fn follow(follower: &mut Follower, finishes: bool) -> Result<(), Ended> {
+    let (typed, mut announced, to) = (typed(), None, follower.copier.target.name());
+    loop {
+        let lag = match follower.settle() {
+            Err(Ended::Lost(why)) if !finishes => {
+                println!("it cannot finish: {why}");
+                continue;
+            }
+            settled => settled?,
+        };
+        if announced.replace(follower.disruptions()) != Some(follower.disruptions()) {
+            let hint = if finishes { "" } else { ". Type finish to move the service there" };
+            println!("everything is in {to}, and new writes follow{hint}");
+        }
+        if lag > LAG_SHOWN {
+            println!("{to} is up to {} seconds behind", lag.as_secs());
+        }
+        if finishes || typed.swap(false, Ordering::Relaxed) {
+            match cutover::finish(follower) {
+                Err(Ended::Lost(why)) if !finishes => {
+                    println!(
+                        "not finished: {why}\nNothing has changed for clients. Type finish to try again"
+                    );
+                }
+                done => return done,
+            }
+        }
+        let due = Instant::now() + MEASURE_EVERY;
+        while announced == Some(follower.disruptions())
+            && !typed.load(Ordering::Relaxed)
+            && Instant::now() < due
+        {
+            follower.step()?;
+        }
+    }
+}

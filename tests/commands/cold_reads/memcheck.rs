@@ -1,0 +1,96 @@
+//! Reads from disk under Valgrind's memcheck: accesses outside of a buffer, or after it was freed, in the replacement of
+//! `pread`, the disk ring, and the code that decodes whole and damaged blocks.
+
+use super::{KEYS, filled, has_ring_and_disk, key, read, ring_entries, start_cold, value};
+use haypile_tests::damage::{flip_in, scrub, status};
+use haypile_tests::filling::each;
+use haypile_tests::harness::{Server, Value, installed};
+use haypile_tests::nodes::eventually;
+use haypile_tests::old::succeeds;
+use haypile_tests::{args, repository};
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+
+/// Keys after those of `filled`, whose blocks are compressed.
+const COMPRESSED: Range<usize> = 90_000..92_000;
+/// A string and a field, far from the ends of their files and from `WHOLE`.
+const DAMAGED: [u64; 2] = [750, 751];
+const WHOLE: Range<u64> = 1_000..KEYS / 2;
+
+fn compressible(at: usize) -> Vec<u8> {
+    value(at as u64)[..200].repeat(5)
+}
+
+/// The words that run a server under memcheck, which ends it at the first error.
+fn memcheck(dir: &Path) -> Vec<String> {
+    let (source, library) =
+        (repository().join("tests/commands/cold_reads/memcheck.c"), dir.join("memcheck.so"));
+    succeeds(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]));
+    let words = [
+        "env",
+        &format!("LD_PRELOAD={}", library.display()),
+        "valgrind",
+        // jemalloc is linked into the program.
+        "--soname-synonyms=somalloc=NONE",
+        // Valgrind does not see what the kernel writes for an io_uring.
+        "--undef-value-errors=no",
+        "--read-inline-info=no",
+        "--fair-sched=yes",
+        "--leak-check=no",
+        "--exit-on-first-error=yes",
+        "--error-exitcode=99",
+    ];
+    words.map(str::to_owned).into()
+}
+
+/// A server that has ended, with bad blocks in its files.
+fn damaged(direct_reads: &str) -> Server {
+    let mut server = filled(direct_reads);
+    server.restart();
+    each(&mut server.client(), COMPRESSED, |at| args!["SET", key(at as u64), compressible(at)]);
+    server.terminate();
+    assert!(DAMAGED.iter().all(|at| flip_in(&server, &value(*at)[500..516]) > 0));
+    server
+}
+
+#[test]
+#[ignore = "takes a minute: make test-long"]
+fn reads_of_whole_and_damaged_blocks_stay_within_their_memory() {
+    if !installed("valgrind") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    for direct_reads in ["no", "yes"] {
+        let mut server = damaged(direct_reads);
+        server.options.under = memcheck(dir.path());
+        let mut client = start_cold(&mut server);
+        if !has_ring_and_disk(&server) {
+            return;
+        }
+        for at in COMPRESSED.step_by(21) {
+            assert_eq!(client.must(&args!["GET", key(at as u64)]), Value::Bulk(compressible(at)));
+        }
+        // The ring joins the requests of a pipeline.
+        let replies = client.must_all(&Vec::from_iter(WHOLE.step_by(7).map(read)));
+        assert!(WHOLE.step_by(7).map(|at| Value::Bulk(value(at))).eq(replies));
+        // Without `cachestat`, a quick disk may have answered a read through the page cache without the ring.
+        assert!(
+            direct_reads == "no" || ring_entries(&server) > Some(100),
+            "RocksDB has not called our pread"
+        );
+        assert!(!client.ask("HSCAN hash 0 COUNT 300").items()[1].items().is_empty());
+        for at in DAMAGED {
+            let said = client.must(&read(at)).error_text();
+            assert!(said.contains("checksum"), "{said}");
+        }
+        // The scrub and the repair decode all blocks without RocksDB.
+        scrub(&server);
+        eventually("the files are replaced", || {
+            let now = status(&server);
+            now["damaged_slots"] != 0 && now["unreplaced_files"] == 0
+        });
+        server.terminate();
+        assert!(server.log_tail().contains("ERROR SUMMARY: 0 errors"));
+    }
+}

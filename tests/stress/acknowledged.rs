@@ -1,0 +1,72 @@
+//! Looks in the nodes' logs for a record that a quorum has acknowledged, and that a node has truncated. That is a fault
+//! even if another copy saves the write, so that no client notices. `src/control/primary/audit.rs` writes the lines.
+
+use crate::case::{Case, Event, Fault, Setup};
+use crate::history::REPLICATED;
+use crate::promises;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct Acknowledged {
+    /// By `table/slot/term`: the highest index.
+    upto: BTreeMap<String, u64>,
+    /// The node, `table/slot/term`, and the first index that it has dropped.
+    truncated: Vec<(usize, String, u64)>,
+}
+
+impl Acknowledged {
+    pub fn note(&mut self, line: &str, node: usize) {
+        for (term, index) in positions(line, "acknowledged: ") {
+            let highest = self.upto.entry(term.into()).or_default();
+            *highest = index.max(*highest);
+        }
+        self.truncated.extend(positions(line, "truncated: ").map(|(term, from)| (node, term.into(), from)));
+    }
+
+    pub fn check(&self, case: &Case) -> Option<String> {
+        self.truncated.iter().filter(|_| keeps_acknowledged(case)).find_map(|(node, term, from)| {
+            let upto = self.upto.get(term).filter(|upto| *upto >= from)?;
+            Some(format!(
+                "acknowledged records are truncated\nnode {node}, table/slot/term {term}, {from} to {upto}"
+            ))
+        })
+    }
+}
+
+/// Whether no episode may lose a write that a quorum has. See `Troubles::episode`.
+fn keeps_acknowledged(case: &Case) -> bool {
+    let power_cuts_max = match case.setup {
+        _ if promises::safety(case) & REPLICATED == 0 => return false,
+        Setup::Cluster if case.has("always") => return true,
+        Setup::Cluster => promises::copies(case) - 2,
+        Setup::Replicas => 0,
+        _ => return false,
+    };
+    let cuts_power = |event: &&Event| event.to_string().contains("power-cut");
+    let mut episodes = case.events.split(|event| matches!(event, Event::Fault(Fault::Compare)));
+    episodes.all(|events| events.iter().filter(cuts_power).count() <= power_cuts_max)
+}
+
+/// The words `table/slot/term.index` behind this label, split at the dot.
+fn positions<'l>(line: &'l str, label: &'l str) -> impl Iterator<Item = (&'l str, u64)> {
+    let words = line.split_once(label).into_iter().flat_map(|(_, rest)| rest.split(' '));
+    words
+        .filter_map(|word| word.split_once('.'))
+        .filter_map(|(term, index)| Some((term, index.parse().ok()?)))
+}
+
+#[test]
+fn only_records_after_the_acknowledged_ones_may_be_truncated() {
+    let settings = vec!["--consensus-level=1".into()];
+    let mut case = Case { setup: Setup::Replicas, settings, ..Case::default() };
+    let check = |case: &Case, words: &str| {
+        let mut seen = Acknowledged::default();
+        seen.note(&format!("truncated: {words}"), 1);
+        seen.note("acknowledged: 0/1/7.3 0/2/7.5", 0);
+        seen.check(case)
+    };
+    assert_eq!(check(&case, "0/2/7.6 0/2/6.5"), None);
+    assert!(check(&case, "0/2/7.5").is_some());
+    case.events.push(Event::Fault(Fault::Order("power-cut 2".into())));
+    assert_eq!(check(&case, "0/2/7.5"), None);
+}
