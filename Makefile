@@ -1,8 +1,13 @@
-# make serve | cluster | build | deb | lint | test | loom | test-long | stress | sim | yardstick | fuzz. What is missing is installed first.
+# make serve | cluster | build | deb | dist | test-dist | audit | lint | check | test | loom | test-long | stress | sim | yardstick | fuzz. What is missing is installed first.
 
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/haypile
 # One target directory for all checkouts: RocksDB takes minutes to build, and there is one profile.
 export CARGO_TARGET_DIR ?= $(CACHE)/target
+# Where .ci/rocksdb compiles RocksDB, unless the variable names a folder with a library of the same version.
+ifndef ROCKSDB_LIB_DIR
+export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb-$(shell grep -A1 -x 'name = "librocksdb-sys"' Cargo.lock | cut -s -d '"' -f 2 | tail -n 1)
+export ROCKSDB_STATIC := 1
+endif
 export HAYPILE_PYTHON ?= $(CACHE)/venv/bin/python
 export HAYPILE_NODE_MODULES ?= $(CACHE)/node/node_modules
 export HAYPILE_REDIS ?= $(CACHE)/redis/bin/redis-server
@@ -20,7 +25,7 @@ TEST_PYTHON := redis==8.1.0 celery==5.7.0 django==5.2.20 django-redis==7.0.0 dra
 LINT_PYTHON := ruff==0.17.8 mypy==2.5.0
 NEXTEST := cargo nextest run --cargo-profile release --workspace
 
-.PHONY: serve cluster build deb lint test loom test-long stress sim yardstick fuzz build-tools lint-tools test-tools deb-tools
+.PHONY: serve cluster build deb lint check test loom test-long stress sim yardstick fuzz build-tools lint-tools test-tools deb-tools
 
 build: build-tools
 	@cargo build --release
@@ -45,6 +50,10 @@ lint: build-tools lint-tools
 	@.ci/scripts $(CACHE)/venv/bin
 	@cargo clippy --release --workspace --all-targets -- -D warnings
 
+# Lint and the tests that matter most (.config/nextest.toml), with the servers' invariants on.
+check: lint test-tools
+	@HAYPILE_KNOBS='' .ci/tests $(NEXTEST) --profile check
+
 # All tests, or those with a word in their name: make test ONLY=blocking. That builds the unit tests of every crate.
 # IN builds only the server and one folder of tests/: make test IN=commands ONLY=blocking. Every run names the whole
 # workspace, because other packages would mean other features, and dependencies would be built again.
@@ -60,12 +69,14 @@ endif
 loom: build-tools
 	@cargo run --quiet --locked --release --manifest-path tests/loom/Cargo.toml
 
-# The tests that take minutes each, and those that look at connections and disk reads with epoll instead of io_uring.
+# The tests that take minutes each; those that look at connections and disk reads, with epoll instead of io_uring; and
+# those of clusters, replication and durability, with the servers' invariants on.
 test-long: build-tools test-tools deb-tools
 	@.ci/packages systemd
 	@HAYPILE_SIMULATED=yes .ci/tests $(NEXTEST) --profile long --run-ignored only \
 		-E 'kind(test) - test(=yardstick::past_faults) - test(=run::inside_the_simulator) - test(=formats::record_the_real_servers)'
 	@HAYPILE_IO_BACKEND=epoll .ci/tests $(NEXTEST) -E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
+	@HAYPILE_KNOBS='' .ci/tests $(NEXTEST) -E 'binary(cluster) | binary(replication) | binary(durability)'
 
 # Random commands and faults, in real time or in the simulator: make sim SEED=7 SECONDS=3600, or make sim CASE=FILE.
 # See docs/testing.md.
@@ -83,9 +94,41 @@ fuzz: build-tools
 	@command -v cargo-fuzz >/dev/null || env -u CARGO_TARGET_DIR cargo install cargo-fuzz --locked --quiet
 	@tests/fuzz/run
 
+.PHONY: dist test-dist audit branch-counts dist-tools rust-tools
+
+# The files of a release: see tuning/packages.md.
+dist: build deb-tools dist-tools
+	@.ci/dist $(HAYPILE_HELM)
+
+# Runs what `make dist` has left, as root, in these releases of Debian.
+SUITES := bullseye bookworm trixie
+test-dist:
+	@.ci/packages binutils dnsmasq-base iproute2 jq mmdebstrap openssl redis-tools skopeo umoci
+	@.ci/test-dist $(CARGO_TARGET_DIR)/dist $(CACHE)/roots $(SUITES)
+
+# Licences, advisories, sources and duplicates of the dependencies (deny.toml), and the workflows.
+audit:
+	@.ci/packages shellcheck
+	@.ci/conda $(CACHE)/deny cargo-deny=0.19
+	@.ci/conda $(CACHE)/actionlint actionlint=1.7
+	@PATH="$(CACHE)/actionlint/bin:$$PATH" actionlint
+	@PATH="$(CACHE)/deny/bin:$$PATH" cargo-deny --locked --workspace check $(ARGS)
+
+build serve: branch-counts
+branch-counts:
+	@.ci/has-counts
+
+dist-tools:
+	@.ci/packages jq mmdebstrap python3 umoci
+	@.ci/conda $(CACHE)/helm kubernetes-helm=4.2
+
+# What rustup's minimal profile lacks.
+rust-tools:
+	@rustup component add clippy rustfmt
+
 build-tools:
 	@.ci/packages $(BUILD_PACKAGES)
-	@.ci/headers
+	@.ci/rocksdb $(ROCKSDB_LIB_DIR)
 
 lint-tools:
 	@.ci/packages $(LINT_PACKAGES)
