@@ -142,7 +142,8 @@ fn a_drained_node_can_be_stopped_and_no_client_notices() {
         eventually("it is empty", || cluster.says(&empty));
         assert_eq!(cluster.has(0), (0, 0));
     });
-    assert_eq!(pk(cluster.nodes[0].address(), "INFO SLOT"), "", "its data is gone");
+    // The status goes by the registry's map, which the node learns and applies a moment later.
+    eventually("its data is gone", || pk(cluster.nodes[0].address(), "INFO SLOT").is_empty());
     cluster.nodes[0].kill9();
     let rest: Vec<&Server> = cluster.nodes[1..].iter().collect();
     read_back(&rest, &["a", "load0-", "load3-"]);
