@@ -208,6 +208,8 @@ fn only_a_few_tools_record_at_once() {
     others.iter_mut().for_each(|other| other.begin(&args!["HAYPILE-TOP", "NODE", "10000"]));
     let mut client = server.client();
     eventually("all have begun", || client.ask("CLIENT LIST").said().matches("cmd=haypile-top").count() == 4);
+    // The replication thread begins recordings, and takes the cores' requests in any order. It answers WAIT too.
+    assert_eq!(client.ask("WAIT 0 0"), Value::Int(0));
     play(
         &mut client,
         "HAYPILE-TOP NODE 1000 => -ERR too many consoles and tools are looking for hot keys

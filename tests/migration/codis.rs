@@ -237,9 +237,9 @@ fn a_killed_node_loses_no_key_that_moves() {
     for killed in [1, 0, 1] {
         thread::scope(|scope| {
             let [source, target] = &nodes;
-            let (source, target) = (source.address(), target.port());
+            // The thread may begin only when the node is dead.
+            let (mut client, target) = (source.client(), target.port());
             let asking = scope.spawn(move || {
-                let mut client = Client::connect(source).expect("it listens");
                 client.call(&args![
                     "SLOTSMGRTTAGSLOT-ASYNC",
                     "127.0.0.1",
@@ -341,6 +341,7 @@ fn replaced_when_copied(nodes: &mut [Server; 2]) -> Server {
     nodes::replicate(&replica, &nodes[0]);
     eventually("it follows", || nodes::caught_up(&replica, &nodes[0]));
     let asking = copied_only(nodes, 30_000);
+    eventually("the replica has the key", || replica.client().ask("GET k") == Value::bulk("old"));
     nodes[0].kill9();
     asking.join().expect("it only asks");
     assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());

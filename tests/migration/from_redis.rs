@@ -110,19 +110,16 @@ fn a_key_is_over_when_the_primary_says_so() {
     }
     // While the replica is stopped, the expiry time passes.
     replica.signal("STOP");
+    let mut commands = Vec::new();
     for key in ["a", "b", "c", "d"] {
-        redis.ask(&format!("SET {key} 5 PX 700"));
-        redis.ask(&format!("RPUSH list:{key} x"));
-        redis.ask(&format!("PEXPIRE list:{key} 700"));
+        commands.push(words(&format!("SET {key} 5 PX 700")));
+        commands.push(words(&format!("RPUSH list:{key} x")));
+        commands.push(words(&format!("PEXPIRE list:{key} 700")));
     }
-    redis.ask("INCR a");
-    redis.ask("PERSIST a");
-    redis.ask("EXPIRE b 100");
-    redis.ask("GETEX c PERSIST");
-    redis.ask("RPUSH list:a y");
-    redis.ask("PERSIST list:a");
-    redis.ask("RENAME list:b other");
-    redis.ask("PERSIST other");
+    commands.extend(["INCR a", "PERSIST a", "EXPIRE b 100", "GETEX c PERSIST"].map(words));
+    commands.extend(["RPUSH list:a y", "PERSIST list:a", "RENAME list:b other", "PERSIST other"].map(words));
+    // In one write, so that the keys do not expire at the Redis between two round trips.
+    run_all(&mut redis, &commands);
     sleep(Duration::from_millis(1000));
     replica.signal("CONT");
     assert_eq!(redis.ask("SET last 1"), Value::ok());

@@ -83,6 +83,7 @@ fn an_export_under_load_is_one_moment() {
         }
         number
     });
+    eventually("the writer has begun", || node.client().ask("EXISTS pair:0") == Value::Int(1));
     let dir = tempfile::tempdir().expect("a directory");
     for round in 0..5 {
         let file = dir.path().join(format!("{round}.rdb"));

@@ -79,6 +79,10 @@ fn whatever_was_acknowledged_before_a_failover_is_there_after_it_and_nothing_els
                 })
                 .collect();
             eventually("they write", || acknowledged.load(Ordering::Relaxed) > 500);
+            // The keys of each are read below, and one may have begun late.
+            let has_written =
+                |writer: usize| primary.client().ask(&format!("EXISTS several{writer}-0")) == Value::Int(1);
+            eventually("each has written", || (0..6).all(has_written));
             let order = format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 20000", replica.port());
             assert_eq!(primary.client().ask(&order), Value::ok());
             writers.into_iter().map(|writer| writer.join().expect("it ends")).collect()

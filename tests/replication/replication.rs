@@ -561,6 +561,7 @@ fn a_write_is_shown_to_nobody_before_enough_replicas_have_it() {
     // Writes to keys of both shards by a single command, a pipeline, and a command that runs for long.
     assert_eq!(client.ask("MSET a 1 b 1 c 1 d 1 e 1"), Value::ok());
     assert_eq!(client.ask("LRANGE no 0 -1"), Value::Array(vec![]));
+    eventually("nothing is under way", || caught_up(&replica, &primary));
     replica.signal("STOP");
     let mut waiting: Vec<(Client, Value)> = Vec::new();
     let mut wait = |line: &str, answer: Value| {
@@ -569,8 +570,11 @@ fn a_write_is_shown_to_nobody_before_enough_replicas_have_it() {
         waiting.push((client, answer));
         std::thread::sleep(Duration::from_millis(50));
     };
-    wait("SET a 2", Value::ok());
-    wait("INCR b", Value::Int(2));
+    for (line, answer) in [("SET a 2", Value::ok()), ("INCR b", Value::Int(2))] {
+        let offset = info(&primary, "master_repl_offset");
+        wait(line, answer);
+        eventually("no read can overtake it", || info(&primary, "master_repl_offset") != offset);
+    }
     wait("GET a", Value::bulk("2"));
     wait("GET b", Value::bulk("2"));
     wait("MSET c 2 d 2 e 2", Value::ok());
@@ -909,6 +913,8 @@ fn a_primary_shows_where_its_replica_says_that_it_is() {
     for primary in &primaries {
         replicate(&replica, primary);
         eventually("it follows", || is_up(&replica));
+        // A Redis notices only at a later tick that its child has sent the copy.
+        eventually("the primary knows that", || info_text(primary).contains("state=online"));
         let line = info(primary, "slave0");
         assert!(line.starts_with("ip=replica.example.net,port=7777,state=online,"), "{line}");
         let role = primary.client().ask("ROLE");

@@ -71,6 +71,11 @@ fn with_file(dir: &Path, name: &str, shards: u16) -> Server {
     Server::start(Options::shards(shards).with(&["-c", file.to_str().expect("a path of text")]))
 }
 
+/// A node shows its new role before the sentinel has rewritten its file and, last of all, disconnected its clients.
+fn await_disconnection(mut client: Client) {
+    eventually("the sentinel disconnects the clients", || client.call(&args!["PING"]).is_err());
+}
+
 #[test]
 fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     if !installed("redis-server") {
@@ -84,11 +89,13 @@ fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     eventually("the link is up", || caught_up(&second, &first));
     let sentinel = Sentinel::start(dir.path(), &first, 1500);
     eventually("the sentinel knows both", || sentinel.replicas() == 1);
+    let bystander = first.client();
     // A failover on request, while both nodes are running.
     eventually("it is willing", || sentinel.ask("SENTINEL failover hay") == Some(Value::ok()));
     eventually("the second is the primary", || info(&second, "role") == "master");
     let at = |server: &Server| sentinel.primary_port() == Some(server.port().to_string());
     eventually("the sentinel says so", || at(&second));
+    await_disconnection(bystander);
     eventually("the first follows", || caught_up(&first, &second));
     second.client().must(&args!["SET", "between", "both"]);
     assert_same(&first, &second);
@@ -100,6 +107,8 @@ fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     eventually("the first is the primary again", || info(&first, "role") == "master" && at(&first));
     first.client().must(&args!["SET", "after", "it"]);
     second.restart();
+    // The sentinel watches it for eight seconds before it acts.
+    await_disconnection(second.client());
     eventually("the second is told to follow", || info(&second, "role") == "slave");
     assert_same(&second, &first);
     first.terminate();
@@ -287,8 +296,10 @@ fn a_sentinel_fails_over_a_group_that_codis_has_made() {
     }
     let replicas = || sentinel.ask(&format!("SENTINEL slaves {group}")).map_or(0, |told| told.items().len());
     eventually("the sentinel knows both", || replicas() == 1);
+    let bystander = second.client();
     first.kill9();
     eventually("the other is the primary", || info(&second, "role") == "master");
+    await_disconnection(bystander);
     assert_eq!(second.client().must(&args!["GET", "before"]), Value::bulk("it"));
     eventually("the sentinel says so", || {
         let told = sentinel.ask(&format!("SENTINEL get-master-addr-by-name {group}"));
@@ -333,13 +344,12 @@ fn a_sentinel_of_a_redis_does_not_take_back_the_node_that_has_replaced_it() {
     node.client().must(&args!["SET", "new", "1"]);
     // On a node that obeys, the sentinel also sends all clients away.
     let mut client = node.client();
-    let mut says = |section: &str, what: &str| {
-        let told =
-            client.call(&args!["INFO", section]).expect("clients of a node that refuses stay connected");
-        String::from_utf8_lossy(told.bytes().unwrap_or_default()).contains(what)
+    let mut times_asked = || -> Option<u32> {
+        let told = client.call(&args!["INFO", "commandstats"]);
+        let text = told.expect("clients of a node that refuses stay connected").said();
+        text.split_once("cmdstat_slaveof:calls=")?.1.split_once(',')?.0.parse().ok()
     };
-    let mut asked = |times: u32| says("commandstats", &format!("cmdstat_slaveof:calls={times},"));
-    eventually("the sentinel insists that it follows the Redis", || asked(3) || asked(4));
+    eventually("the sentinel insists that it follows the Redis", || times_asked() >= Some(3));
     drop(sentinel);
     assert_eq!((info(&node, "role"), get(&node, "new")), ("master".into(), Value::bulk("1")));
 }
@@ -376,8 +386,12 @@ fn what_was_written_after_a_redis_was_replaced_goes_by_force_only() {
     assert_same(&second, &node);
     assert_eq!(ask_to_follow(&node, &redis, " force"), "");
     eventually("it follows", || is_up(&node) && get(&node, "new") == Value::NilBulk);
-    second.client().must(&args!["REPLICAOF", "NO", "ONE"]);
-    second.client().must(&args!["FLUSHALL"]);
+    // Its replica gets that data by a full sync, during which it refuses a promotion.
+    eventually("its replica has the data of the Redis", || {
+        get(&second, "new").is_nil() && get(&second, "old") == Value::bulk("1") && caught_up(&second, &node)
+    });
+    assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
+    assert_eq!(second.client().ask("FLUSHALL"), Value::ok());
     copy_from(&second, &redis);
 }
 

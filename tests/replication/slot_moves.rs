@@ -460,12 +460,24 @@ fn slots_come_back_by_force_from_a_node_that_is_gone() {
 
 #[test]
 fn a_node_that_is_told_to_stop_does_not_wait_for_its_move() {
-    let (mut left, right) = (Server::start(sharded(1)), Server::start(sharded(1)));
+    let (mut left, mut right) = (Server::start(sharded(1)), Server::start(sharded(1)));
     is_ok(&left, "ADDSLOTS 0-1023");
-    let (at, order) = (left.address(), format!("MIGRATESLOT 0-1023 127.0.0.1 {}", right.port()));
-    let asking = thread::spawn(move || nodes::pk(at, &order));
+    let asking = loop {
+        let (at, order) = (left.address(), format!("MIGRATESLOT 0-1023 127.0.0.1 {}", right.port()));
+        let asking = thread::spawn(move || nodes::pk(at, &order));
+        let mut is_copying = false;
+        eventually("it has begun", || {
+            is_copying = nodes::pk(at, "INFO MIGRATION").contains("migration_stage:copy");
+            is_copying || asking.is_finished()
+        });
+        if is_copying {
+            break asking;
+        }
+        // Empty slots are copied so fast that it can be missed. Their way back is another chance.
+        assert_eq!(asking.join().expect("it only asks"), "OK");
+        std::mem::swap(&mut left, &mut right);
+    };
     // The other node cannot connect any more to copy the slots.
-    eventually("it has begun", || nodes::pk(at, "INFO MIGRATION").contains("migration_stage:copy"));
     let began = Instant::now();
     left.terminate();
     let took = began.elapsed();
