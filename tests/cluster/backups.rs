@@ -219,6 +219,8 @@ fn a_backup_stores_only_what_has_changed_and_removes_only_what_no_other_needs() 
         );
     }
     node.restart();
+    // A node answers before it has taken up its roles, and refuses a backup until then.
+    cluster.await_served();
     backup(&cluster, &format!("{place} --keep 2"));
     assert!(stored_bytes(dir.path()) < full_bytes + (20 << 10), "{:?}", pieces(dir.path()));
     assert_eq!(cluster.must(&format!("backup --list {place}")).lines().count(), 3);
@@ -230,6 +232,15 @@ fn a_backup_stores_only_what_has_changed_and_removes_only_what_no_other_needs() 
     backup(&cluster, &format!("{place} --keep 1 --full"));
     assert!(stored_bytes(dir.path()) < 10 << 10);
     others.assert_unchanged();
+}
+
+/// Whether the node goes by a map in which all tables are being restored. It leaves those out of its settings.
+fn knows_of_restore(node: &Server) -> bool {
+    let reply = node.client().must(&args!["HAYPILE-CLUSTER", "BACKUP", r#""Describe""#, "x"]);
+    let [response, _] = reply.items() else { panic!("{reply:?}") };
+    let response: serde_json::Value = serde_json::from_slice(response.bytes().unwrap()).unwrap();
+    let known = &response["Description"];
+    known["is_in_force"] == true && known["settings"]["tables"].as_array().unwrap().is_empty()
 }
 
 #[test]
@@ -253,6 +264,8 @@ fn what_is_missing_or_damaged_is_named_and_a_restore_goes_on_where_it_failed() {
     refused(haypile(&format!("backup verify {place}")), name);
     refused(new.tool(&restore), name);
     refused(new.tool("status"), "it is served when `haypile cluster restore` ends");
+    // The restore has failed as soon as one node had its map, and the status goes by the registry.
+    eventually("all nodes know of the restore", || new.nodes.iter().all(knows_of_restore));
     new.nodes[1].kill9();
     new.nodes[1].restart();
     thread::scope(|scope| {

@@ -2,6 +2,7 @@
 //! place of good ones.
 
 use crate::differing::{assert_scrub, field, majority, scrub};
+use crate::distributed::all_primaries;
 use haypile_tests::args;
 use haypile_tests::damage::{flip_in, noise, wait_until_healed};
 use haypile_tests::disks::{Writers, assert_kept};
@@ -179,7 +180,7 @@ fn a_node_that_stops_hands_its_slots_to_the_good_copy() {
 #[test]
 fn a_drain_keeps_the_only_good_copy_until_the_next_one_is_good() {
     let mut cluster =
-        Cluster::start(2, &Options::shards(1).with(&["--cluster-copies", "1", "--default-slot-num", "64"]));
+        all_primaries(2, &Options::shards(1).with(&["--cluster-copies", "1", "--default-slot-num", "64"]));
     fill(&cluster.nodes[0]);
     let target = primary_of(&cluster, 7);
     cluster.nodes[target].terminate();

@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 const KEYS: usize = 100;
 
@@ -235,16 +236,26 @@ fn two_copies_and_a_witness_survive_each_of_three_nodes() {
     has(&nodes[0], &rounds.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
+/// None if the cluster has begun without a node, as it does when that registers a second after the others.
+fn five_with_slots() -> Option<(TempDir, Registry, Vec<Server>)> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start(dir.path());
+    let options = registry.options().with(&["--cluster-replace-seconds", "0"]);
+    let nodes: Vec<Server> = (0..5).map(|_| Server::start(options.clone())).collect();
+    eventually("every slot has a primary", || registry.status().1 == Some(0));
+    let have_slots = nodes.iter().all(|node| copies(&registry, node) > 0);
+    if !have_slots {
+        return None;
+    }
+    Some((dir, registry, nodes))
+}
+
 #[test]
 fn slots_without_most_of_their_copies_stop_no_others() {
     if !installed("etcd") {
         return;
     }
-    let dir = tempfile::tempdir().expect("a directory");
-    let registry = Registry::start(dir.path());
-    let options = registry.options().with(&["--cluster-replace-seconds", "0"]);
-    let mut nodes: Vec<Server> = (0..5).map(|_| Server::start(options.clone())).collect();
-    eventually("every slot has a primary", || registry.status().1 == Some(0));
+    let (_dir, registry, mut nodes) = (0..5).find_map(|_| five_with_slots()).expect("all nodes get slots");
     eventually("all take writes", || nodes[0].client().ask("SET key v") == Value::ok());
     thread::sleep(Duration::from_secs(7));
     // Copies are with neighbours, so two neighbours have most of those of some slots.

@@ -4,6 +4,7 @@
 //! key has changed, has moved or is no longer watched; a user gains rights at the other node; links are left
 //! behind; WAIT counts replicas that lack the writes.
 
+use crate::distributed::all_primaries;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, raise_open_files, render};
 use haypile_tests::nodes::cluster::Cluster;
@@ -289,7 +290,7 @@ fn exec_runs_nothing_if_the_watched_keys_have_moved_or_their_node_is_lost() {
 #[test]
 fn wait_counts_the_replicas_at_every_primary_that_has_run_writes() {
     let options = Options::shards(1).with(&["--cluster-copies", "2"]);
-    let cluster = Cluster::start(4, &options);
+    let cluster = all_primaries(4, &options);
     let set: Vec<_> = (0..200).map(|n| args!["SET", format!("key{n}"), "v"]).collect();
     let mut client = cluster.nodes[0].client();
     assert!(client.must_all(&set).iter().all(|reply| *reply == Value::ok()));

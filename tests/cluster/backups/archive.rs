@@ -124,6 +124,8 @@ fn old_moments_expire_by_the_clocks_of_most_nodes() {
             let large = args!["SET", format!("large{}", at % 20), noise(at, 100 << 10)];
             run_all(&mut client, &[large, args!["SET", format!("key{at}"), "1"]]);
         }
+        // A cut gets its time after its pause, so the first one may lack a write that has waited for that pause.
+        await_archived(&place);
         moments.push((await_archived(&place), 220 + 200 * round));
     }
     let verify = |at: &str| haypile(&format!("backup verify {place} --at {at}")).0;
