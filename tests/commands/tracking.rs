@@ -58,6 +58,8 @@ fn whatever_changes_a_key_is_told() {
         assert_eq!(other.must(&words).error_text(), "", "{change}");
         hears(&mut client, &keys, change);
     }
+    // The client would hear nothing of keys that are deleted before it has read them again.
+    assert_eq!(other.ask("DEBUG SET-ACTIVE-EXPIRE 0"), Value::ok());
     client.ask("MGET a b c d e f g h");
     other.ask("MULTI");
     keys.iter().for_each(|key| drop(other.ask(&format!("SET {key} 1 PX 1000"))));
@@ -66,6 +68,7 @@ fn whatever_changes_a_key_is_told() {
     client.ask("MULTI");
     keys.iter().for_each(|key| drop(client.ask(&format!("GET {key}"))));
     client.ask("EXEC");
+    assert_eq!(other.ask("DEBUG SET-ACTIVE-EXPIRE 1"), Value::ok());
     hears(&mut client, &keys, "the end of their time");
     client.ask("MGET a b");
     other.ask("SWAPDB 0 1");
@@ -118,10 +121,13 @@ fn nothing_old_is_kept_under_load() {
         (client, kept)
     });
     let (mut client, mut kept) = kept;
-    // What is still on its way comes behind this.
     thread::sleep(Duration::from_millis(300));
-    client.send(&args!["PING"]).expect("it is connected");
-    next_reply(&mut client, &mut kept);
+    // A core answers a writer before it tells other cores, and may stall in between. DBSIZE waits for all cores, and
+    // what they have told meanwhile comes before the next reply.
+    for command in ["DBSIZE", "PING"] {
+        client.send(&args![command]).expect("it is connected");
+        next_reply(&mut client, &mut kept);
+    }
     let mut other = server.client();
     for (key, value) in kept {
         let now = other.must(&args!["GET", key]);

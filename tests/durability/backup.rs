@@ -143,6 +143,13 @@ fn move_money(client: &mut Client, seed: usize, stop: &AtomicBool) -> u64 {
     done
 }
 
+/// Waits until the node has counted another transfer. On a busy machine, a pause may pass without any.
+fn await_transfer(server: &Server) {
+    let mut client = server.client();
+    let before = number(&client.ask("GET first:1"));
+    eventually("a transfer is counted", || number(&client.ask("GET first:1")) > before);
+}
+
 fn open_accounts(server: &Server) {
     let mut fill = args!["MSET"];
     (0..ACCOUNTS).for_each(|number| fill.extend(args![format!("account:{number}"), START.to_string()]));
@@ -181,6 +188,7 @@ fn a_backup_under_load_is_one_moment_of_all_shards() {
         }
         let backup = |_| {
             thread::sleep(Duration::from_millis(700));
+            await_transfer(&server);
             back_up(&server)
         };
         (0..4).map(backup).collect()
@@ -218,6 +226,7 @@ fn slots_may_move_between_shards_meanwhile() {
                 moves.fetch_add(u64::from(said == "OK"), Relaxed);
             }
         });
+        await_transfer(&server);
         let backup = |_| {
             thread::sleep(Duration::from_millis(150));
             back_up(&server)
@@ -249,6 +258,7 @@ fn a_replica_can_be_backed_up_under_load() {
         }
         let backup = |_| {
             thread::sleep(Duration::from_millis(500));
+            await_transfer(&replica);
             back_up(&replica)
         };
         (0..4).map(backup).collect()

@@ -55,9 +55,11 @@ fn restart_damaged(server: &mut Server, key: u64) {
 
 fn wait_until_contained(server: &Server) {
     eventually("the file is replaced", || {
-        let is_home = !server.data_dir().join("shard-000/db/repaired").exists();
-        status(server)["damaged_slots"] != 0 && status(server)["unreplaced_files"] == 0 && is_home
+        let now = status(server);
+        now["damaged_slots"] != 0 && now["unreplaced_files"] == 0
     });
+    // This comes second, because the directory is also missing before the repair.
+    eventually("the store is in its place", || !server.data_dir().join("shard-000/db/repaired").exists());
 }
 
 fn tool(arguments: &[&str]) -> (bool, String) {
