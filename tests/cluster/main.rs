@@ -1,9 +1,11 @@
 //! Nodes that form a cluster, with a registry in files, in etcd or of their own.
 
+mod addresses;
 mod applications;
 mod audit;
 mod backups;
 mod balance;
+mod blocked;
 mod cluster;
 mod cluster_clients;
 mod cluster_faults;

@@ -132,7 +132,15 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Link {
     async fn ask_within(&self, ask: RegistryRequest, wait: &RPCOption) -> io::Result<RegistryResponse> {
-        timeout(wait.hard_ttl(), self.links.ask(&self.address, ask)).await.map_err(io::Error::from).flatten()
+        let (url, logged) = (&self.links.url, (self.to, self.address.clone()));
+        let moved = url.known().moved.get(&logged).cloned();
+        let response =
+            timeout(wait.hard_ttl(), self.links.ask(moved.as_ref().unwrap_or(&self.address), ask)).await?;
+        if moved.is_some() && response.is_err() {
+            // It may be back at its logged address.
+            url.known().moved.remove(&logged);
+        }
+        response
     }
 }
 

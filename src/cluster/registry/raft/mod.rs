@@ -156,6 +156,9 @@ struct Known {
     chosen_by: Option<ChosenBy>,
     /// The addresses of the URL at which another cluster of this name runs.
     strangers: BTreeSet<String>,
+    /// Where the last search that found no leader has met voters, by their ids and the other addresses that the log
+    /// has for them. Only a leader can correct the log, and it may need these voters to be elected.
+    moved: BTreeMap<(Id, String), String>,
 }
 
 impl RegistryUrl {
@@ -274,6 +277,10 @@ impl RaftRegistry {
         let mut search = Search::new(self.links.clone(), servers, self.voters());
         match search.run(until, leads).await {
             None if !leads() => {
+                if let Some(member) = &self.member {
+                    let moved = search.moved(&member.logged_voters());
+                    self.url.known().moved = moved;
+                }
                 let own = self.member.as_ref().map(|member| (member.id, member.last_log()));
                 return Err(io::Error::other(search.failure(own)));
             }

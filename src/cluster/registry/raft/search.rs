@@ -85,6 +85,17 @@ impl Search {
         });
     }
 
+    /// The voters that have answered at exactly one address, which is not theirs in `logged`. One that answers at two
+    /// may have a copy of its data directory running.
+    pub fn moved(&self, logged: &Voters) -> BTreeMap<(Id, String), String> {
+        let moved = |(id, address): (&Id, &String)| {
+            let mut found = self.heard.iter().filter(|(_, said)| matches!(said, Ok((of, _)) if of == id));
+            let (now, _) = found.next()?;
+            (now != address && found.next().is_none()).then(|| ((*id, address.clone()), now.clone()))
+        };
+        logged.addresses.iter().filter_map(moved).collect()
+    }
+
     /// Why no leader was found. `own` is this node, which may be unable to reach itself.
     pub fn failure(&self, own: Option<Survivor>) -> String {
         let logs: BTreeMap<Id, _> = self.heard.values().flatten().copied().chain(own).collect();
