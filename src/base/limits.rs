@@ -354,8 +354,8 @@ pub const FORWARD_WATCH_LINKS_MAX: usize = 1024;
 pub const FORWARDED_PER_LINK_MAX: usize = 10_000;
 /// How long another node may leave what was sent to it unacknowledged.
 pub const FORWARD_SILENCE: Duration = Duration::from_secs(10);
-/// The same for a node that has no slots any more, in milliseconds: in a cluster, others may have taken its
-/// place.
+/// The same for a node of a cluster that has no slots and answers no heartbeats, in milliseconds: others have taken
+/// its place.
 pub const FORWARD_REPLACED_MS: u64 = 1_000;
 /// How long another node may leave forwarded commands unanswered, as long as it answers other nodes or they
 /// do not check on it. It may simply have more writes than its disk can take. Outside a cluster, this is also

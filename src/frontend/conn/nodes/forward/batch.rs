@@ -124,6 +124,6 @@ impl ForwardBatch {
         pending.note_runs_here(ticket.seq(), None);
         let (protocol, until_ms, work) = (self.protocol, self.until_ms, ForwardedWork::Call(call));
         let (takes, times_out_ms) = (Takes::Little, None);
-        Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None }
+        Forwarded { ticket, protocol, work, takes, tries: 0, sent_ms: 0, until_ms, times_out_ms, share: None }
     }
 }

@@ -551,12 +551,12 @@ impl Forwarding {
         }
     }
 
-    /// The links whose node has been silent for too long, with their connections. `is_replaced`: the node has
-    /// no slots any more. `is_there`: it answers other nodes.
+    /// The links whose node has been silent for too long, with their connections. `is_there`: the node answers
+    /// heartbeats.
     pub fn silent(
         &mut self,
         monotonic_ms: u64,
-        is_replaced: impl Fn(&Peer) -> bool,
+        has_no_slots: impl Fn(&Peer) -> bool,
         is_there: impl Fn(&Peer) -> bool,
     ) -> Vec<(u64, Option<u64>)> {
         let (mut silent, nodes) = (Vec::new(), &self.nodes);
@@ -566,16 +566,19 @@ impl Forwarding {
         let is_there = |peer: &Peer| is_there(peer) && !nodes.get(peer).is_some_and(hangs);
         for (number, link) in &mut self.links {
             // A single command may take long, or block for ever, on a healthy node.
-            let may_last = link.is_dedicated && is_there(&link.peer) && !is_replaced(&link.peer);
+            let may_last = link.is_dedicated && is_there(&link.peer) && !has_no_slots(&link.peer);
             if link.sent.is_empty() || may_last {
                 link.silent_since_ms = None;
                 continue;
             }
             let for_ms = monotonic_ms - *link.silent_since_ms.get_or_insert(monotonic_ms);
-            let is_over = |wait: Duration| for_ms >= wait.as_millis() as u64;
-            let is_dead = is_over(limits::FORWARD_PATIENCE)
-                || is_over(limits::FORWARD_SILENCE) && !is_there(&link.peer);
-            if is_dead || for_ms >= limits::FORWARD_REPLACED_MS && is_replaced(&link.peer) {
+            let wait = || match (is_there(&link.peer), has_no_slots(&link.peer)) {
+                (true, false) => limits::FORWARD_PATIENCE,
+                // A node that answers may have got its first slots in a map that has not reached this core.
+                (true, true) | (false, false) => limits::FORWARD_SILENCE,
+                (false, true) => Duration::ZERO,
+            };
+            if for_ms >= limits::FORWARD_REPLACED_MS && Duration::from_millis(for_ms) >= wait() {
                 silent.push((*number, link.conn));
             }
         }

@@ -107,7 +107,8 @@ fn send_share(
     let (protocol, peer) = (core.connections[index].session.protocol, commands.peer.clone());
     let (work, takes, share) = (ForwardedWork::Commands(commands), Takes::Long, Some(share));
     let times_out_ms = None;
-    let forwarded = Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share };
+    let forwarded =
+        Forwarded { ticket, protocol, work, takes, tries: 0, sent_ms: 0, until_ms, times_out_ms, share };
     core.pass(index, forwarded, &peer);
 }
 
@@ -297,8 +298,17 @@ fn send_messages(
         let commands =
             EncodedCommands { table, encoded, count, writes: false, peer: peer.clone(), slot: None };
         let (work, protocol) = (ForwardedWork::Commands(commands), Protocol::Resp2);
-        let forwarded =
-            Forwarded { ticket, protocol, work, takes, tries: 0, until_ms: 0, times_out_ms: None, share };
+        let forwarded = Forwarded {
+            ticket,
+            protocol,
+            work,
+            takes,
+            tries: 0,
+            sent_ms: 0,
+            until_ms: 0,
+            times_out_ms: None,
+            share,
+        };
         core.forwarding.pass(forwarded, &peer, None, &core.node.config, &mut core.post);
     }
 }

@@ -108,7 +108,7 @@ mod tests {
         });
         let (ticket, protocol, takes) = (ReplyTicket::new(conn, seq), Protocol::Resp2, Takes::Little);
         let (until_ms, times_out_ms) = (0, None);
-        Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None }
+        Forwarded { ticket, protocol, work, takes, tries: 0, sent_ms: 0, until_ms, times_out_ms, share: None }
     }
 
     #[test]

@@ -34,6 +34,10 @@ use haypile_engine::scheduler::messages::{Answer as Answered, Call, Message, Own
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// A node that keeps a blocking command for longer has not refused it, but has let it wait.
+const REFUSAL_MS: u64 = 500;
+const NO_ANSWER: &str = "it does not answer";
+
 /// The table of a script that names no key, or of the first script in a block that names none.
 fn table_of_keyless_script(call: &Call<'_>) -> Option<TableId> {
     let table = match call.command.spec.group {
@@ -215,12 +219,22 @@ impl Core {
         let clock = &self.owner.context.clock;
         let until_ms = clock.monotonic_ms() + limits::FORWARD_WAIT_MS;
         let times_out_ms = work.timeout_ms().map(|timeout_ms| clock.monotonic_after(timeout_ms));
-        let forwarded =
-            Forwarded { ticket, protocol, work, takes, tries: 0, until_ms, times_out_ms, share: None };
+        let forwarded = Forwarded {
+            ticket,
+            protocol,
+            work,
+            takes,
+            tries: 0,
+            sent_ms: 0,
+            until_ms,
+            times_out_ms,
+            share: None,
+        };
         self.pass(index, forwarded, peer);
     }
 
-    pub(super) fn pass(&mut self, index: ConnIndex, forwarded: Forwarded, peer: &Arc<Peer>) {
+    pub(super) fn pass(&mut self, index: ConnIndex, mut forwarded: Forwarded, peer: &Arc<Peer>) {
+        forwarded.sent_ms = self.owner.context.clock.monotonic_ms();
         let (ticket, takes) = (forwarded.ticket, forwarded.takes);
         if takes != Takes::Little || forwarded.tries > 0 {
             self.connections.check_runs_alone(ticket);
@@ -300,7 +314,7 @@ impl Core {
     }
 
     fn forwarded_answered(&mut self, mut forwarded: Forwarded, reply: Bytes) {
-        forwarded.restart_deadline(self.owner.context.clock.monotonic_ms(), limits::FORWARD_WAIT_MS);
+        forwarded.restart_deadline(self.owner.context.clock.monotonic_ms(), REFUSAL_MS);
         if let ForwardedWork::Call(call) = &forwarded.work
             && call.command.spec.name == "xread"
             && let Some(ids) = ids_from_node(&reply)
@@ -330,12 +344,15 @@ impl Core {
         if is_first && !unanswered.is_empty() {
             tracing::warn!(%peer, why, commands = unanswered.len(), "a link to another node is lost");
         }
+        // It takes much longer to notice that a node does not answer than that it has closed the link.
+        let failure_ms = match was_connected && why != NO_ANSWER {
+            true => REFUSAL_MS,
+            false => 2 * limits::FORWARD_SILENCE.as_millis() as u64 + limits::FORWARD_WAIT_MS,
+        };
         // The last commands come first: a read is not retried if it could see a later write of its client.
         let mut written = BTreeSet::new();
         for mut forwarded in apart(unanswered, &mut self.connections).into_iter().rev() {
-            // It may take this long to notice that a node does not answer.
-            let retry_ms = 2 * limits::FORWARD_SILENCE.as_millis() as u64;
-            forwarded.restart_deadline(self.owner.context.clock.monotonic_ms(), retry_ms);
+            forwarded.restart_deadline(self.owner.context.clock.monotonic_ms(), failure_ms);
             let target = (forwarded.ticket.conn(), self.slot_of(&forwarded.work));
             if forwarded.work.writes() {
                 written.insert(target);
@@ -411,15 +428,15 @@ impl Core {
         let (map, own) = (&self.node.map, self.node.map.own());
         let is_there = |peer: &Peer| !self.node.status().silent.iter().any(|silent| **silent == *peer);
         // Only in a cluster do other nodes replace a silent one.
-        let is_replaced = |peer: &Peer| own.is_some_and(|own| *peer != **own) && !has_slots(map, peer);
+        let has_no_slots = |peer: &Peer| own.is_some_and(|own| *peer != **own) && !has_slots(map, peer);
         if own.is_none() {
             // In a cluster, heartbeats between the nodes make probes unnecessary.
             self.forwarding.probe_health(monotonic_ms, &self.node.config, &mut self.post);
         }
-        let silent = self.forwarding.silent(monotonic_ms, is_replaced, is_there);
+        let silent = self.forwarding.silent(monotonic_ms, has_no_slots, is_there);
         for (link, conn) in silent {
             self.connections.close_link(conn);
-            self.link_lost(link, "it does not answer");
+            self.link_lost(link, NO_ANSWER);
         }
     }
 

@@ -100,6 +100,8 @@ pub struct Forwarded {
     pub tries: u32,
     /// The command is not retried after this time, by the monotonic clock.
     pub until_ms: u64,
+    /// When the last try was sent, by the same clock.
+    pub sent_ms: u64,
     /// When a blocking command times out, on whichever node it waits, by the same clock.
     pub times_out_ms: Option<u64>,
     /// Set if this is one node's share of a command that several nodes run.
@@ -108,10 +110,10 @@ pub struct Forwarded {
 
 impl Forwarded {
     /// Restarts the time for retries of a command that was blocked on the other node: it begins to search for
-    /// its slot only now. Attempts less than `retry_ms` apart belong to the same search.
-    pub(super) fn restart_deadline(&mut self, now_ms: u64, retry_ms: u64) {
-        let is_first = self.tries == 0 || now_ms > self.until_ms + retry_ms;
-        if self.takes == Takes::UntilServed && is_first {
+    /// its slot only now. A retry that has ended within `failure_ms` may have failed without blocking.
+    pub(super) fn restart_deadline(&mut self, now_ms: u64, failure_ms: u64) {
+        let was_blocked = self.tries == 0 || now_ms > self.sent_ms + failure_ms;
+        if self.takes == Takes::UntilServed && was_blocked {
             self.until_ms = now_ms + limits::FORWARD_WAIT_MS;
         }
     }
