@@ -16,13 +16,14 @@ use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::slow::Stage;
 use haypile_base::slot::assignment::Role;
-use haypile_base::slot::{Slot, TableId};
+use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_commands::command::flag;
 use haypile_engine::routing::topology::{Pause, SlotMap};
 use haypile_engine::scheduler::context::Context;
 use haypile_engine::scheduler::messages::Message;
 use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::published::Published;
+use haypile_storage::binlog::Lsn;
 use std::collections::BTreeSet;
 
 /// The node that forwarded the command retries it after this error.
@@ -54,8 +55,16 @@ pub struct Assigning {
     /// This node is a replica of another one, for all slots.
     is_replica: bool,
     /// While this node is cut off from its replicas, or its disk is full: when to look again for commands that do
-    /// not end, and those that were running at the last look, by connection and number, or by the LSN that they wait for.
-    running: Option<(u64, BTreeSet<(u64, u64)>)>,
+    /// not end, and what each connection was waiting for at the last look.
+    running: Option<(u64, BTreeSet<(u64, Awaited)>)>,
+}
+
+/// What holds back the next reply of a connection.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    /// The command with this number.
+    Command(u64),
+    Log(ShardId, Lsn),
 }
 
 impl Assigning {
@@ -186,10 +195,12 @@ impl Assigning {
         }
         let awaited_lsn = |of: &Connection| {
             let wait = of.pending.out.log_wait()?;
-            (wait.lsn > owner.shard(wait.shard).acknowledgeable(monotonic_ms)).then_some((of.id, wait.lsn.0))
+            (wait.lsn > owner.shard(wait.shard).acknowledgeable(monotonic_ms))
+                .then_some(Awaited::Log(wait.shard, wait.lsn))
         };
         let running = |of: &Connection| {
-            awaited_lsn(of).or_else(|| running_here(of)).filter(|_| !context.is_async(of.session.table))
+            let awaited = awaited_lsn(of).or_else(|| running_here(of))?;
+            (!context.is_async(of.session.table)).then_some((of.id, awaited))
         };
         if let Some((_, before)) = &self.running {
             end_clients(connections, |of| running(of).is_some_and(|command| before.contains(&command)));
@@ -209,15 +220,14 @@ impl Assigning {
     }
 }
 
-/// The id of a connection and the number of its oldest unanswered command, if that runs on this node's keys
-/// and does not block on purpose.
-fn running_here(connection: &Connection) -> Option<(u64, u64)> {
+/// The oldest unanswered command of a connection, if that runs on this node's keys and does not block on purpose.
+fn running_here(connection: &Connection) -> Option<Awaited> {
     let (seq, timer) = connection.pending.oldest()?;
     // A command that was forwarded runs here after all if this node has got its slot since.
     let is_forwarded =
         timer.runs_here.is_none() && connection.forwarded.iter().any(|of| connection.pending.awaits(of.seq));
     let is_exempt = is_forwarded || timer.is_paused() || timer.stage == Stage::Ask;
-    (!is_exempt).then_some((connection.id, seq))
+    (!is_exempt).then_some(Awaited::Command(seq))
 }
 
 /// Whether slots of which this node was the primary have another primary now.
