@@ -6,6 +6,7 @@ mod codis;
 mod codis_faults;
 mod from_redis;
 mod kept_connections;
+mod moved_slots;
 mod program;
 mod redis_cluster;
 mod redis_nodes;

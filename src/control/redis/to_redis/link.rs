@@ -186,6 +186,9 @@ impl Connected {
 
     /// Reads, makes and writes what is possible now.
     fn go_on(&mut self, context: &Rc<PrimaryContext>) -> Result<(), Stop> {
+        if self.stream.placed != context.cores.placements.count() {
+            return Err(Stop::Stream("slots have moved between the shards of this node".into()));
+        }
         if let Some(assigned) = context.cores.node.assigned()
             && self.checked.as_ref().is_none_or(|checked| !Arc::ptr_eq(checked, &assigned))
         {
@@ -267,9 +270,6 @@ impl Connected {
 
     fn tick(&mut self, context: &Rc<PrimaryContext>) -> Result<(), Stop> {
         let (cores, config, now) = (&context.cores, context.cores.config(), Instant::now());
-        if self.stream.placed != context.cores.placements.count() {
-            return Err(Stop::Stream("slots have moved between the shards of this node".into()));
-        }
         if self.heard.elapsed() > Duration::from_secs(u64::from(config.repl_timeout_s)) {
             return Err(Stop::Connection("it has said nothing for too long".into()));
         }

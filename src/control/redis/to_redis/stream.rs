@@ -126,6 +126,10 @@ impl Stream {
     /// Makes more commands, if there is capacity. Returns the keys whose full values must be sent before
     /// anything else.
     pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<OwnedKey>, String> {
+        invariant!(
+            self.placed == cores.placements.count(),
+            "the slots lie where they did when the stream began"
+        );
         let libraries = registry::libraries();
         if !Arc::ptr_eq(&self.libraries, &libraries) {
             self.command(&[b"FUNCTION", b"RESTORE", &libraries.dump(), b"FLUSH"]);
@@ -140,6 +144,9 @@ impl Stream {
                 }
                 if has_read.map_err(|lost| lost.to_string())? { continue } else { break }
             };
+            if is_hidden(cores, &merged) {
+                continue;
+            }
             unclear = self.convert(cores, merged).map_err(|broken| broken.to_string())?;
             self.records += 1;
         }
@@ -317,4 +324,11 @@ impl Stream {
         let records: u64 = cores.shards().zip(&taken).map(lacks).sum();
         (records, records.saturating_mul(self.record_bytes / self.records.max(1)))
     }
+}
+
+/// Whether a record is about slots that lie on another shard. While slots move, their next shard logs each of their
+/// writes a second time.
+fn is_hidden(cores: &Cores, merged: &Merged) -> bool {
+    let ([(shard, _)], [touch, ..]) = (&merged.at[..], &merged.touches[..]) else { return false };
+    cores.node.map.borrow().shard_of(touch.slot) != *shard
 }
