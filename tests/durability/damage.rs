@@ -234,3 +234,13 @@ fn a_redis_is_copied_to_once_more_and_then_follows() {
     }
     assert_eq!((client.info("sync_full"), told(&primary)), (2, 1), "{}", primary.log_tail());
 }
+
+/// Without it, a replica that lags could show a command in part.
+#[test]
+fn a_node_does_not_start_with_a_damaged_list_of_split_records() {
+    let mut server = Server::start(Options::shards(2));
+    server.terminate();
+    fs::write(server.data_dir().join("split-records"), "format = 1\nlast = [[0,").unwrap();
+    let refusal = server.refused_restart();
+    assert!(refusal.contains("split-records") && refusal.contains("REPLICAOF"), "{refusal}");
+}

@@ -112,16 +112,17 @@ pub struct Common {
 }
 
 impl Cores {
-    pub fn new(
+    pub(crate) fn new(
         node: NodeInfo,
         common: Common,
+        split_records: SplitRecords,
         config: Arc<Config>,
         lanes: Lanes<LaneMessage>,
         doorbells: Vec<Doorbell>,
     ) -> Cores {
         let Common { published, stable_lsns, shared, status } = common;
         Cores {
-            split_records: SplitRecords::read(&node.data_dir),
+            split_records,
             node,
             published,
             stable_lsns,
@@ -332,8 +333,13 @@ impl Cores {
             let newest = damaged.entry(shard).or_default();
             self.published.damage.lock().damaged_files += u64::from(first > *newest);
             *newest = first.max(*newest);
-            self.shards().for_each(|each| self.ask(0, each, Replicate::RetireSegment { shard, first }));
+            self.retire_segment(shard, Lsn(first));
         }
+    }
+
+    /// Has all shards flush, since a segment is needed until the participants of its commit records have.
+    pub(crate) fn retire_segment(&self, shard: ShardId, Lsn(first): Lsn) {
+        self.shards().for_each(|each| self.ask(0, each, Replicate::RetireSegment { shard, first }));
     }
 
     /// Whether a log is not stable up to this LSN, and still can be.

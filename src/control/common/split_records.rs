@@ -33,15 +33,14 @@ pub(crate) struct SplitRecords {
 }
 
 impl SplitRecords {
-    pub(crate) fn read(data_dir: &Path) -> SplitRecords {
+    pub(crate) fn read(data_dir: &Path) -> Result<SplitRecords, String> {
         let file = data_dir.join(NAME);
-        let stored = versioned::read_toml::<SplitFile>(&file, FORMAT).unwrap_or_else(|why| {
-            tracing::warn!(why, "a replica that lagged behind a move of slots may show commands in part until it has caught up");
-            None
-        });
+        let stored = versioned::read_toml::<SplitFile>(&file, FORMAT).map_err(|why| {
+            format!("{why}. Delete the file, and give each replica that lags a full sync with REPLICAOF host port force")
+        })?;
         let last = stored.into_iter().flat_map(|stored| stored.last);
         let last = last.map(|(table, slot, index)| ((table, Slot(slot)), index)).collect();
-        SplitRecords { file, last: RefCell::new(Arc::new(last)) }
+        Ok(SplitRecords { file, last: RefCell::new(Arc::new(last)) })
     }
 
     pub(crate) fn last(&self) -> Arc<Indexes> {

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 pub const FIRST_NUMBER: u64 = 1 << 62;
 /// How long a scrub waits for the flushes after which a damaged segment is retired. A full disk holds them up.
 const RETIRE_WAIT: Duration = Duration::from_secs(30);
+const FLUSH_EVERY: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 fn dir(cores: &Cores, shard: ShardId) -> PathBuf {
@@ -39,7 +40,7 @@ pub async fn list(cores: &Cores, shard: ShardId) -> Result<Vec<(u64, (PathBuf, u
     .await
 }
 
-/// Verifies the segment with this number, and has it retired if it is damaged.
+/// Verifies the segment with this number, and has it retired if it is damaged. Fails while a start would still need it.
 pub async fn verify(cores: &Cores, shard: ShardId, number: u64) -> Result<(), String> {
     if cores.published.disks.has_failed(shard) {
         return Ok(());
@@ -50,11 +51,18 @@ pub async fn verify(cores: &Cores, shard: ShardId, number: u64) -> Result<(), St
         Err(error) if error.unreadable().is_some() => cores.leave_segment(shard, &error),
         verified => return verified.map_err(|error| error.to_string()),
     }
-    let began = Instant::now();
+    let (began, mut flushed) = (Instant::now(), Instant::now());
     while list(cores, shard).await?.iter().any(|(listed, _)| *listed == number) {
         if began.elapsed() > RETIRE_WAIT {
-            tracing::warn!(shard = shard.0, "a damaged log segment is needed until the next flush");
-            break;
+            return Err(format!(
+                "a damaged segment in the log of shard {} is needed until the next flush",
+                shard.0
+            ));
+        }
+        // A participant may get its record only after its flush, and would not flush again for a minute.
+        if flushed.elapsed() > FLUSH_EVERY {
+            flushed = Instant::now();
+            cores.retire_segment(shard, first);
         }
         sleep(POLL_EVERY).await;
     }

@@ -7,6 +7,7 @@ use haypile_tests::disks::{Writers, Written, assert_kept};
 use haypile_tests::harness::haypile_binary;
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{contents, take_writes};
+use haypile_tests::preload::preload;
 use std::process::{Command, Stdio};
 
 /// What the program prints, and whether it succeeds.
@@ -71,6 +72,44 @@ fn a_scrub_gets_rid_of_a_damaged_segment_and_nothing_is_lost() {
         server.restart();
         check_keys(&server, KEYS);
     }
+}
+
+/// Syncs of the first shard's log take 0.3 s longer.
+const SLOW_FIRST_LOG: &str = r#"
+    #include <stdio.h>
+    #include <string.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+    int fdatasync(int file) {
+        char link[32], path[4096] = "";
+        sprintf(link, "/proc/self/fd/%d", file);
+        if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "shard-000/log")) usleep(300000);
+        return syscall(SYS_fdatasync, file);
+    }
+"#;
+
+/// The second shard gets its part of a transaction when the first has synced, and so after the flush for the scrub.
+#[test]
+fn a_scrub_gets_rid_of_a_damaged_segment_with_a_transaction_under_way() {
+    let (_library, under) = preload(SLOW_FIRST_LOG);
+    let mut server = Server::start(Options { under, ..Options::shards(2).appendfsync("always") });
+    let key_in =
+        |wanted| (0..).map(|at| format!("k{at}")).find(|key| slot(key.as_bytes()) == wanted).unwrap();
+    let (mut client, write) =
+        (server.client(), args!["MSET", key_in(0), "x".repeat(9_000), key_in(1023), "y"]);
+    (0..4).for_each(|_| assert_eq!(client.must(&write), Value::ok()));
+    let damaged = segments(&server).remove(0);
+    flip(&damaged, 2 * 4096, 1);
+    std::thread::scope(|scope| {
+        let scrubbing = scope.spawn(|| scrub(&server));
+        while !scrubbing.is_finished() {
+            assert_eq!(client.must(&write), Value::ok());
+        }
+    });
+    assert!(!damaged.exists(), "{}", server.log_tail());
+    server.kill9();
+    server.restart();
+    assert_eq!(server.client().must(&args!["STRLEN", key_in(0)]), Value::Int(9_000));
 }
 
 #[test]
