@@ -58,7 +58,7 @@ impl Cluster {
         let (mut said, mut has_succeeded) = (String::new(), false);
         eventually("the node is no longer silent", || {
             (said, has_succeeded) = self.tool(arguments);
-            has_succeeded || !said.trim_end().ends_with(" is silent")
+            has_succeeded || !(said.trim_end().ends_with(" is silent") || said.contains(" is silent: `"))
         });
         assert!(has_succeeded, "haypile cluster {arguments}: {said}");
         said
