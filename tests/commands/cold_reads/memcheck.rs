@@ -2,15 +2,14 @@
 //! `pread`, the disk ring, and the code that decodes whole and damaged blocks.
 
 use super::{KEYS, filled, has_ring_and_disk, key, read, ring_entries, start_cold, value};
+use haypile_tests::args;
 use haypile_tests::damage::{flip_in, scrub, status};
 use haypile_tests::filling::each;
 use haypile_tests::harness::{Server, Value, installed};
 use haypile_tests::nodes::eventually;
-use haypile_tests::old::succeeds;
-use haypile_tests::{args, repository};
+use haypile_tests::preload::preload;
 use std::ops::Range;
-use std::path::Path;
-use std::process::Command;
+use tempfile::TempDir;
 
 /// Keys after those of `filled`, whose blocks are compressed.
 const COMPRESSED: Range<usize> = 90_000..92_000;
@@ -22,14 +21,10 @@ fn compressible(at: usize) -> Vec<u8> {
     value(at as u64)[..200].repeat(5)
 }
 
-/// The words that run a server under memcheck, which ends it at the first error.
-fn memcheck(dir: &Path) -> Vec<String> {
-    let (source, library) =
-        (repository().join("tests/commands/cold_reads/memcheck.c"), dir.join("memcheck.so"));
-    succeeds(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]));
+/// The words that run a server under memcheck, which ends it at the first error, and the directory of their library.
+fn memcheck() -> (TempDir, Vec<String>) {
+    let (dir, mut under) = preload(include_str!("memcheck.c"));
     let words = [
-        "env",
-        &format!("LD_PRELOAD={}", library.display()),
         "valgrind",
         // jemalloc is linked into the program.
         "--soname-synonyms=somalloc=NONE",
@@ -41,7 +36,8 @@ fn memcheck(dir: &Path) -> Vec<String> {
         "--exit-on-first-error=yes",
         "--error-exitcode=99",
     ];
-    words.map(str::to_owned).into()
+    under.extend(words.map(str::to_owned));
+    (dir, under)
 }
 
 /// A server that has ended, with bad blocks in its files.
@@ -60,10 +56,10 @@ fn reads_of_whole_and_damaged_blocks_stay_within_their_memory() {
     if !installed("valgrind") {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
+    let (_library, under) = memcheck();
     for direct_reads in ["no", "yes"] {
         let mut server = damaged(direct_reads);
-        server.options.under = memcheck(dir.path());
+        server.options.under.clone_from(&under);
         let mut client = start_cold(&mut server);
         if !has_ring_and_disk(&server) {
             return;
