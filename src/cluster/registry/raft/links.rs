@@ -12,16 +12,22 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, Snapshot, Vote};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// At most this many idle connections to one node are kept.
 const IDLE_MAX: usize = 4;
+/// A voter that has been silent for this long where it had moved to may be back at its logged address.
+const MOVED_SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// By the id and the logged address of a voter: another address at which it has answered, and when.
+pub type Moved = BTreeMap<(Id, String), (String, Instant)>;
 
 type Failed = RPCError<Id, BasicNode, RaftError<Id>>;
 
@@ -133,14 +139,12 @@ impl RaftNetworkFactory<Types> for Network {
 impl Link {
     async fn ask_within(&self, ask: RegistryRequest, wait: &RPCOption) -> io::Result<RegistryResponse> {
         let (url, logged) = (&self.links.url, (self.to, self.address.clone()));
-        let moved = url.known().moved.get(&logged).cloned();
-        let response =
-            timeout(wait.hard_ttl(), self.links.ask(moved.as_ref().unwrap_or(&self.address), ask)).await?;
-        if moved.is_some() && response.is_err() {
-            // It may be back at its logged address.
-            url.known().moved.remove(&logged);
-        }
-        response
+        let moved =
+            url.known().moved.get(&logged).filter(|(_, heard)| heard.elapsed() < MOVED_SILENCE_MAX).cloned();
+        let address = moved.as_ref().map_or(&self.address, |(address, _)| address);
+        let response = timeout(wait.hard_ttl(), self.links.ask(address, ask)).await??;
+        url.known().moved.extend(moved.map(|(address, _)| (logged, (address, Instant::now()))));
+        Ok(response)
     }
 }
 

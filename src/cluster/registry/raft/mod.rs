@@ -19,7 +19,7 @@ use haypile_base::config::Config;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_io::peer::is_own_address;
-use links::Links;
+use links::{Links, Moved};
 use member::Member;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
@@ -156,9 +156,9 @@ struct Known {
     chosen_by: Option<ChosenBy>,
     /// The addresses of the URL at which another cluster of this name runs.
     strangers: BTreeSet<String>,
-    /// Where the last search that found no leader has met voters, by their ids and the other addresses that the log
-    /// has for them. Only a leader can correct the log, and it may need these voters to be elected.
-    moved: BTreeMap<(Id, String), String>,
+    /// What the last search has met that found no leader. Only a leader can correct the addresses in the log, and
+    /// it may need these voters to be elected.
+    moved: Moved,
 }
 
 impl RegistryUrl {

@@ -2,7 +2,7 @@
 //!
 //! All nodes are asked at once, so that those of a lost rack hold up nothing.
 
-use super::links::Links;
+use super::links::{Links, Moved};
 use super::{Id, LEADER_PAUSE, NodeFacts, RegistryRequest, RegistryResponse};
 use crate::registry::voters::{NO_QUORUM, Voters};
 use openraft::LogId;
@@ -87,11 +87,12 @@ impl Search {
 
     /// The voters that have answered at exactly one address, which is not theirs in `logged`. One that answers at two
     /// may have a copy of its data directory running.
-    pub fn moved(&self, logged: &Voters) -> BTreeMap<(Id, String), String> {
+    pub fn moved(&self, logged: &Voters) -> Moved {
         let moved = |(id, address): (&Id, &String)| {
             let mut found = self.heard.iter().filter(|(_, said)| matches!(said, Ok((of, _)) if of == id));
             let (now, _) = found.next()?;
-            (now != address && found.next().is_none()).then(|| ((*id, address.clone()), now.clone()))
+            (now != address && found.next().is_none())
+                .then(|| ((*id, address.clone()), (now.clone(), Instant::now())))
         };
         logged.addresses.iter().filter_map(moved).collect()
     }
