@@ -60,3 +60,21 @@ fn a_wait_that_has_moved_seconds_ago_gets_the_full_time_for_retries() {
     let read = waiter.read().unwrap();
     assert_eq!(read.items().len(), 1, "{}", read.said());
 }
+
+#[test]
+fn a_wait_that_has_moved_goes_on_when_its_primary_stands_still_and_is_replaced() {
+    let (cluster, mut waiter) =
+        block_and_move(Vec::new(), &args!["XREAD", "BLOCK", "0", "STREAMS", "events", "0"]);
+    eventually("it blocks again", || cluster.nodes[1].client().info("blocked_clients") == 1);
+    // With the election, longer than a command searches for its slot.
+    sleep(Duration::from_secs(3));
+    cluster.nodes[1].signal("STOP");
+    eventually("another node takes writes", || {
+        cluster.nodes[0]
+            .client()
+            .call(&args!["XADD", "events", "*", "a", "b"])
+            .is_ok_and(|id| id.error_text().is_empty())
+    });
+    let read = waiter.read().unwrap();
+    assert_eq!(read.items().len(), 1, "{}", read.said());
+}

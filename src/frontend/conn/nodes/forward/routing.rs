@@ -167,6 +167,12 @@ impl Core {
         }
     }
 
+    /// Whether the cluster's map has the slot of this work on another node than `peer`.
+    fn has_left(&self, work: &ForwardedWork, peer: &Arc<Peer>) -> bool {
+        let map = &self.node.map;
+        map.own().is_some() && self.slot_of(work).is_some_and(|slot| map.node_of(work.table(), slot) != *peer)
+    }
+
     /// The slot of a command's first key.
     pub fn first_slot(&self, call: &Call<'_>) -> Option<Slot> {
         let key = call.command.spec.keys.of(&call.args).ok()?.into_iter().next()?;
@@ -344,14 +350,15 @@ impl Core {
         if is_first && !unanswered.is_empty() {
             tracing::warn!(%peer, why, commands = unanswered.len(), "a link to another node is lost");
         }
-        // It takes much longer to notice that a node does not answer than that it has closed the link.
-        let failure_ms = match was_connected && why != NO_ANSWER {
-            true => REFUSAL_MS,
-            false => 2 * limits::FORWARD_SILENCE.as_millis() as u64 + limits::FORWARD_WAIT_MS,
-        };
         // The last commands come first: a read is not retried if it could see a later write of its client.
         let mut written = BTreeSet::new();
         for mut forwarded in apart(unanswered, &mut self.connections).into_iter().rev() {
+            // Each try at a node that does not answer takes long, and must not lead to more tries there.
+            let failure_ms = match was_connected && why != NO_ANSWER || self.has_left(&forwarded.work, &peer)
+            {
+                true => REFUSAL_MS,
+                false => 2 * limits::FORWARD_SILENCE.as_millis() as u64 + limits::FORWARD_WAIT_MS,
+            };
             forwarded.restart_deadline(self.owner.context.clock.monotonic_ms(), failure_ms);
             let target = (forwarded.ticket.conn(), self.slot_of(&forwarded.work));
             if forwarded.work.writes() {

@@ -112,7 +112,8 @@ impl Forwarded {
     /// Restarts the time for retries of a command that was blocked on the other node: it begins to search for
     /// its slot only now. A retry that has ended within `failure_ms` may have failed without blocking.
     pub(super) fn restart_deadline(&mut self, now_ms: u64, failure_ms: u64) {
-        let was_blocked = self.tries == 0 || now_ms > self.sent_ms + failure_ms;
+        let had_time = self.times_out_ms.is_none_or(|end_ms| self.sent_ms < end_ms);
+        let was_blocked = self.tries == 0 || had_time && now_ms > self.sent_ms + failure_ms;
         if self.takes == Takes::UntilServed && was_blocked {
             self.until_ms = now_ms + limits::FORWARD_WAIT_MS;
         }
