@@ -8,9 +8,10 @@ use super::owner::Owner;
 use super::scratch::Scratch;
 use super::settings::Settings;
 use super::{Until, logs};
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, Slot};
 use haypile_base::util::atomic_file;
 use haypile_base::util::progress::Progress;
+use haypile_engine::routing::files::{placement_path, read_placement};
 use haypile_storage::binlog::extract::{self, Found};
 use haypile_storage::binlog::{LogError, Lsn, Record};
 use haypile_storage::checkpoint::manifest::Manifest;
@@ -66,6 +67,8 @@ pub struct RestorePoint {
     next_base: Option<u64>,
     time_ms: u64,
     before: Option<(ShardId, Lsn)>,
+    /// The shard of the record that `Moment::Before` names, and a slot that it has changed.
+    named: Option<(ShardId, Slot)>,
 }
 
 impl Archive {
@@ -77,13 +80,13 @@ impl Archive {
     }
 
     pub async fn choose(self, moment: Moment) -> Result<RestorePoint, String> {
-        let (time_ms, before) = match moment {
-            Moment::Last => (self.until.time_ms, None),
-            Moment::At(time) => (time, None),
+        let (time_ms, before, named) = match moment {
+            Moment::Last => (self.until.time_ms, None, None),
+            Moment::At(time) => (time, None, None),
             Moment::Before(shard, lsn) => {
-                let found = self.find(shard, lsn).await?;
+                let (found, slot) = self.find(shard, lsn).await?;
                 // A participant record has no effect without its commit record, so stop before that one.
-                (found.time_ms, Some(found.part_of.unwrap_or((shard, lsn))))
+                (found.time_ms, Some(found.part_of.unwrap_or((shard, lsn))), Some(shard).zip(slot))
             }
         };
         if time_ms > self.until.time_ms {
@@ -105,7 +108,7 @@ impl Archive {
                 "{location} is the archive of node {owner}, but that moment is of node {other}: both have used it"
             ));
         }
-        Ok(RestorePoint { archive: self, base, next_base, time_ms, before })
+        Ok(RestorePoint { archive: self, base, next_base, time_ms, before, named })
     }
 
     /// If the clock was set back, a base with an earlier time may be further on in the logs than `newest`, and `newest`
@@ -205,15 +208,18 @@ impl Archive {
         Ok(Wanted { name, shard: Some(shard.0), objects })
     }
 
-    async fn find(&self, shard: ShardId, lsn: Lsn) -> Result<Found, String> {
+    /// A record, and the first slot that it has changed.
+    async fn find(&self, shard: ShardId, lsn: Lsn) -> Result<(Found, Option<Slot>), String> {
         let missing = || format!("{} has no record {} of shard {}", self.location, lsn.0, shard.0);
         let all = self.segments(shard, None).await?;
         let at = all.iter().rposition(|segment| segment[0].first <= lsn.0).ok_or_else(missing)?;
-        let look = |dir: &Path| Ok((extract::find(dir, lsn)?, extract::participant_before(dir, lsn)?));
-        let (found, mut before) = self.search(shard, &all[at], look).await?;
+        let look = |dir: &Path| {
+            Ok((extract::find(dir, lsn)?, first_slot(dir, lsn)?, extract::participant_before(dir, lsn)?))
+        };
+        let (found, slot, mut before) = self.search(shard, &all[at], look).await?;
         let found = found.ok_or_else(missing)?;
         if found.part_of.is_some() {
-            return Ok(found);
+            return Ok((found, slot));
         }
         // A replica encloses its primary's records of one transaction in two empty participant records.
         let mut earlier = all[..at].iter().rev().take(SHARE_SEGMENTS_MAX);
@@ -222,15 +228,15 @@ impl Archive {
         {
             before = self.search(shard, segment, |dir| extract::participant_before(dir, lsn)).await?;
         }
-        let Some(before) = before.filter(|before| before.is_empty) else { return Ok(found) };
+        let Some(before) = before.filter(|before| before.is_empty) else { return Ok((found, slot)) };
         for segment in all[at..].iter().take(1 + SHARE_SEGMENTS_MAX) {
             if let Some(after) =
                 self.search(shard, segment, |dir| extract::participant_after(dir, lsn)).await?
             {
-                return Ok(Found { part_of: (after == before).then_some(before.of), ..found });
+                return Ok((Found { part_of: (after == before).then_some(before.of), ..found }, slot));
             }
         }
-        Ok(found)
+        Ok((found, slot))
     }
 
     /// The most shards that the node has had.
@@ -298,6 +304,16 @@ fn begun_ms(pieces: &[PieceName]) -> u64 {
     with_frames.time_ms.min(pieces[0].time_ms)
 }
 
+/// None also for a record that begins in an earlier segment than the one in `dir`.
+fn first_slot(dir: &Path, lsn: Lsn) -> Result<Option<Slot>, LogError> {
+    let mut slot = None;
+    extract::BySegment::default().read(dir, &mut |record| {
+        slot = record.touches.first().filter(|_| record.lsn == lsn).map(|touch| touch.slot);
+        record.lsn < lsn
+    })?;
+    Ok(slot)
+}
+
 fn segment_name(first: u64) -> String {
     format!("{first:020}.log")
 }
@@ -342,7 +358,23 @@ impl RestorePoint {
             let path = dir.join(name);
             atomic_file::replace(&path, &content).map_err(|error| format!("{}: {error}", path.display()))?;
         }
+        self.refuse_repeated_record(dir)?;
         self.install_logs(downloads, &logs, dir)
+    }
+
+    /// While a slot moves, its next shard logs each write again, and later. The state before that record has the write.
+    fn refuse_repeated_record(&self, dir: &Path) -> Result<(), String> {
+        let Manifest { slots, shards, .. } = self.base.backup;
+        let Some((shard, slot)) = self.named.filter(|(_, slot)| slot.0 < slots) else { return Ok(()) };
+        let placement =
+            read_placement(&placement_path(dir), slots, shards).map_err(|fault| fault.to_string())?;
+        match placement.shard_of(slot) {
+            owner if owner == shard => Ok(()),
+            ShardId(owner) => Err(format!(
+                "a move of slot {} has written that record: name the one of shard {owner} with the same index",
+                slot.0
+            )),
+        }
     }
 
     /// The files of the base.
