@@ -52,6 +52,10 @@ pub fn program(release: &str) -> PathBuf {
         "--bin",
         &name,
     ]);
+    // The library of `.ci/rocksdb` calls Snappy, which the first release did not link.
+    if main == "src/main.rs" {
+        cargo.args(["--features", "rocksdb/snappy"]);
+    }
     succeeds(cargo.arg("--target-dir").arg(target).current_dir(source.path()));
     program
 }
