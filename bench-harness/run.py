@@ -36,6 +36,7 @@ SCENARIOS = {
     "slot-move": "what clients notice while a slot moves to another node",
     "joining": "how fast a new node gets its share of a cluster (needs root)",
     "restarting": "what clients notice of a rolling restart",
+    "soak": "an hour of load, backups and restarts on a cluster: whether it stays level, and loses nothing",
 }
 
 

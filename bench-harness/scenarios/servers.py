@@ -35,8 +35,8 @@ def wait_until(what: str, is_true: Callable[[], bool]) -> None:
 class Server:
     """A server process on a free port. `cpus` is a list as taskset takes it; without it, the server may use all."""
 
-    def __init__(self, command: list[str], cpus: str = "", environment: Mapping[str, str] | None = None) -> None:
-        self.port = free_port()
+    def __init__(self, command: list[str], cpus: str = "", environment: Mapping[str, str] | None = None, port: str = "") -> None:
+        self.port = port or free_port()
         self.command = [*(["taskset", "-c", cpus] if cpus else []), *command, "--port", self.port]
         self.environment = {**os.environ, **(environment or {})}
         self.start()
