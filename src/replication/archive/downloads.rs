@@ -9,7 +9,7 @@ use super::names;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
-use haypile_base::util::files::{at_path, sync_dir};
+use haypile_base::util::files::{at_path, create_dirs, sync_dir};
 use haypile_base::util::progress::Progress;
 use haypile_storage::disks::shard_name;
 use haypile_storage::own_files;
@@ -107,7 +107,7 @@ impl Downloads {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let (path, source) =
             (this.dir.join(SOURCE), Source { place: location.into(), node: node.into(), boot });
-        this.dirs().into_iter().try_for_each(|dir| fs::create_dir_all(dir).map_err(at_path(dir)))?;
+        this.dirs().into_iter().try_for_each(|dir| create_dirs(dir).map_err(at_path(dir)))?;
         match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => this.keep_only(|_| false)?,
             found => {
@@ -181,7 +181,7 @@ impl Downloads {
     /// Gives a fetched file its name in the data directory. It must not be changed there.
     pub fn install(&self, wanted: &Wanted, to: &Path) -> Result<(), String> {
         let from = self.path(wanted);
-        fs::create_dir_all(atomic_file::directory(to)).map_err(at_path(to))?;
+        create_dirs(atomic_file::directory(to)).map_err(at_path(to))?;
         // Not every file system has links.
         fs::hard_link(&from, to).or_else(|_| fs::rename(&from, to)).map_err(at_path(to))
     }

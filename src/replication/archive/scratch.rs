@@ -1,7 +1,7 @@
 //! Temporary directories of the commands that read an archive. They are removed when the command ends, even
 //! by a signal. One left by `kill -9` is removed when the next one is made beside it.
 
-use haypile_base::util::files::if_there;
+use haypile_base::util::files::{if_there, stop_creating_dirs};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::fs::{self, File};
@@ -12,6 +12,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// An empty file that tells a temporary directory from one that somebody has given such a name.
 pub const MARK: &str = "haypile.temporary";
+
+/// How often a directory is emptied while other threads still make files in it.
+const REMOVALS_MAX: usize = 100;
 
 /// The temporary directories of this process.
 static ALL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -27,13 +30,14 @@ impl Scratch {
     pub fn new(within: &Path, prefix: &str) -> Result<Scratch, String> {
         let failed = |error: io::Error| format!("{}: {error}", within.display());
         fs::create_dir_all(within).and_then(|()| remove_abandoned(within, prefix)).map_err(failed)?;
+        let mut all = all();
         let mut names = (std::process::id()..).map(|number| within.join(format!("{prefix}-{number}")));
         let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are enough numbers");
         let locked = fs::DirBuilder::new().mode(0o700).create(&path).and_then(|()| File::open(&path));
         let locked = locked.map_err(failed)?;
         // Where directories cannot be locked, none is taken for abandoned either.
         let _unlocked = locked.try_lock();
-        all().push(path.clone());
+        all.push(path.clone());
         File::create(path.join(MARK)).map_err(failed)?;
         Ok(Scratch { path, _locked: locked })
     }
@@ -53,9 +57,11 @@ pub fn remove_on_signals() -> Result<(), String> {
     std::thread::spawn(move || {
         let Some(signal) = signals.forever().next() else { return };
         let all = all();
+        stop_creating_dirs();
         for path in all.iter() {
-            // Files are still being made there.
-            if let Err(error) = remove(path).or_else(|_| remove(path)).or_else(|_| remove(path)) {
+            if (1..REMOVALS_MAX).all(|_| remove(path).is_err())
+                && let Err(error) = remove(path)
+            {
                 eprintln!("haypile: {}: {error}", path.display());
             }
         }

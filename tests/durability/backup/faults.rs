@@ -521,14 +521,29 @@ fn wrong_credentials_buckets_and_addresses_are_named_at_once() {
     assert_eq!(server.log_tail().matches("stands still").count(), 1, "{}", server.log_tail());
 }
 
+/// A signal comes while a directory is being made, and the process goes on for a second after it has cleaned up.
+const LATE_END: &str = r#"
+    #include <fcntl.h>
+    #include <signal.h>
+    #include <sys/stat.h>
+    #include <unistd.h>
+    int mkdir(const char *path, mode_t mode) { return usleep(200000), mkdirat(AT_FDCWD, path, mode); }
+    int raise(int signal) { return sleep(1), kill(getpid(), signal); }
+"#;
+
 #[test]
 fn temporary_files_do_not_stay() {
     let (store, within) = (Store::start(), temporary());
     archived(&Server::start(options(&store, ARCHIVE, &[])));
     store.rule(|request| if request.is("GET", "/logs/") { Fault::Hangs } else { Fault::Served });
     let verify = || program(&store, &["backup", "verify", ARCHIVE, "--within", text(within.path())]);
+    let (library, _) = haypile_tests::preload::preload(LATE_END);
     for (signal, stay) in [("TERM", 0), ("KILL", 1)] {
-        let mut child = verify().stderr(Stdio::null()).spawn().expect("the program can be run");
+        let mut child = verify()
+            .env("LD_PRELOAD", library.path().join("preload.so"))
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("the program can be run");
         let dir = within.path().join(format!("haypile-verify-{}", child.id()));
         eventually("it has begun", || dir.join("lock").exists());
         harness::signal(child.id(), signal);

@@ -4,6 +4,7 @@ use super::{DataDir, Identity, Wanted, at, fresh, lock, write};
 use haypile_base::error::Fault;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::create_dirs;
 use haypile_replication::archive::{UNFINISHED, is_download, remove_downloads, scratch};
 use haypile_storage::checkpoint::is_settings_file;
 use haypile_storage::disks::{
@@ -40,7 +41,7 @@ impl DataDir {
         let others = dirs.iter().map(PathBuf::as_path).filter(|dir| !is_same(dir, path));
         let all: Vec<&Path> = others.chain([path]).collect();
         all.iter().try_for_each(|dir| refuse_occupied(dir))?;
-        fs::create_dir_all(path).map_err(|error| fault(&error))?;
+        create_dirs(path).map_err(|error| fault(&error))?;
         let lock = lock(path)?;
         refuse_occupied(path)?;
         all.iter().try_for_each(|dir| empty(dir).map_err(|error| at(dir, "restoring", &error)))?;
