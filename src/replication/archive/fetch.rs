@@ -208,13 +208,17 @@ impl Archive {
         Ok(Wanted { name, shard: Some(shard.0), objects })
     }
 
-    /// A record, and the first slot that it has changed.
+    /// A record, and a slot that it has changed.
     async fn find(&self, shard: ShardId, lsn: Lsn) -> Result<(Found, Option<Slot>), String> {
         let missing = || format!("{} has no record {} of shard {}", self.location, lsn.0, shard.0);
         let all = self.segments(shard, None).await?;
         let at = all.iter().rposition(|segment| segment[0].first <= lsn.0).ok_or_else(missing)?;
         let look = |dir: &Path| {
-            Ok((extract::find(dir, lsn)?, first_slot(dir, lsn)?, extract::participant_before(dir, lsn)?))
+            Ok((
+                extract::find(dir, lsn)?,
+                extract::touched_slot(dir, lsn)?,
+                extract::participant_before(dir, lsn)?,
+            ))
         };
         let (found, slot, mut before) = self.search(shard, &all[at], look).await?;
         let found = found.ok_or_else(missing)?;
@@ -302,16 +306,6 @@ impl Archive {
 fn begun_ms(pieces: &[PieceName]) -> u64 {
     let with_frames = pieces.iter().find(|piece| piece.has_frames()).unwrap_or(&pieces[0]);
     with_frames.time_ms.min(pieces[0].time_ms)
-}
-
-/// None also for a record that begins in an earlier segment than the one in `dir`.
-fn first_slot(dir: &Path, lsn: Lsn) -> Result<Option<Slot>, LogError> {
-    let mut slot = None;
-    extract::BySegment::default().read(dir, &mut |record| {
-        slot = record.touches.first().filter(|_| record.lsn == lsn).map(|touch| touch.slot);
-        record.lsn < lsn
-    })?;
-    Ok(slot)
 }
 
 fn segment_name(first: u64) -> String {

@@ -11,7 +11,7 @@ use super::frame::{Frame, Txn};
 use super::reader::{Segment, segments};
 use super::segment::{Begun, Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
 use super::{LogError, Lsn, io_error, read_error};
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, Slot};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
@@ -121,6 +121,16 @@ pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
         false
     })?;
     Ok(found)
+}
+
+/// A slot that the record with its last frame at `lsn` has changed. Its other frames may be in an earlier segment.
+pub fn touched_slot(dir: &Path, lsn: Lsn) -> Result<Option<Slot>, LogError> {
+    let mut slot = None;
+    walk(dir, lsn.before(), &mut |frame| {
+        slot = frame.touches.first().filter(|_| frame.header.lsn == lsn).map(|touch| touch.slot);
+        false
+    })?;
+    Ok(slot)
 }
 
 /// Reads the records of a log whose segments are at hand one at a time.
@@ -241,7 +251,7 @@ fn copy_start(from: &Path, to: &Path, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::super::{FrameMeta, LogOptions, Participant, Touch, Writer, examine, open};
     use super::*;
-    use haypile_base::slot::{Slot, TableId};
+    use haypile_base::slot::TableId;
     use std::sync::Arc;
 
     fn options(dir: &Path) -> LogOptions {
@@ -302,6 +312,19 @@ mod tests {
             [second, of_earlier_version, of_another_log].map(read),
             [Some(Lsn(3)), Some(Lsn(3)), None]
         );
+    }
+
+    #[test]
+    fn the_slot_of_a_record_is_known_without_the_segment_in_which_it_begins() {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = open(Arc::new(RealDisk), options(dir.path()), Lsn::ZERO, None, &mut |_| Ok(()));
+        write(&mut opened.unwrap().writer, 40, &[7; 6000]);
+        let (records, all) = (read(dir.path(), Lsn::ZERO), segments(&RealDisk, dir.path()).unwrap());
+        let begins_inside = |of: &&Segment| records.iter().all(|(lsn, _)| lsn.next() != of.first);
+        let first = all[1..].iter().find(begins_inside).expect("a record spans two segments").first;
+        all.iter().filter(|of| of.first != first).for_each(|of| fs::remove_file(&of.path).unwrap());
+        let (lsn, _) = records.iter().find(|(lsn, _)| *lsn >= first).unwrap();
+        assert_eq!(touched_slot(dir.path(), *lsn).unwrap(), Some(Slot(1)));
     }
 
     #[test]
