@@ -1,9 +1,13 @@
 //! Garbage that stays in the files because it is spread over many values, none of which has many elements.
+//!
+//! A survey may come at any moment, and up to 4 MiB may stay of the garbage that arises after it. So each test makes its
+//! garbage at once, or has so much data that 4 MiB do not matter.
 
 use haypile_tests::args;
 use haypile_tests::filling::{MIB, each, fill, noise};
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::eventually;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 type Command = Vec<Vec<u8>>;
@@ -12,6 +16,12 @@ type Command = Vec<Vec<u8>>;
 fn run(client: &mut Client, count: usize, command: impl Fn(usize) -> Command) {
     let failed = each(client, 0..count, command).into_iter().find(|reply| !reply.error_text().is_empty());
     assert_eq!(failed, None);
+}
+
+/// Overwrites the keys `k` with these numbers, by one short pipeline.
+fn overwrite(server: &Server, keys: Range<usize>) {
+    let sets: Vec<_> = keys.map(|key| args!["SET", format!("k{key}"), "x"]).collect();
+    assert_eq!(server.client().must_all(&sets), vec![Value::ok(); sets.len()]);
 }
 
 /// A command with so many further arguments that do not compress, each after its number if `is_numbered`.
@@ -44,8 +54,8 @@ fn shrinks_to(server: &Server, bytes: u64) {
 }
 
 /// Two thirds of so many hashes expire.
-fn hashes_expire(hashes: usize, fields: usize) {
-    let hash = |key: usize| with_values(args!["HSET", format!("k{key}")], key, (fields, 100), true);
+fn hashes_expire(hashes: usize, fields: usize, bytes: usize) {
+    let hash = |key: usize| with_values(args!["HSET", format!("k{key}")], key, (fields, bytes), true);
     let (server, file_bytes) = filled(|client| run(client, hashes, hash));
     let mut client = server.client();
     run(&mut client, hashes, |key| {
@@ -57,13 +67,13 @@ fn hashes_expire(hashes: usize, fields: usize) {
 
 #[test]
 fn small_hashes_that_expire_give_their_space_back() {
-    hashes_expire(600, 200);
+    hashes_expire(600, 200, 700);
 }
 
 #[test]
 #[ignore = "long"]
 fn hashes_of_10_000_fields_that_expire_give_their_space_back() {
-    hashes_expire(360, 10_000);
+    hashes_expire(360, 10_000, 100);
 }
 
 /// Each type has about 2 MB. SET does not read the value that it replaces.
@@ -83,7 +93,7 @@ fn values_of_all_types_that_are_overwritten_before_a_restart_give_their_space_ba
         }
     };
     let (mut server, _) = filled(|client| run(client, 140, write));
-    fill(&mut server.client(), "k", 0..140, 1, &[]);
+    overwrite(&server, 0..140);
     server.terminate();
     server.restart();
     shrinks_to(&server, MIB);
@@ -96,23 +106,23 @@ fn few_deleted_strings_among_many_others_give_their_space_back() {
         fill(client, "counter", 0..20_000, 1, &[]);
         fill(client, "page", 0..300, 50_000, &[]);
     });
-    run(&mut server.client(), 200, |key| args!["DEL", format!("page{key}")]);
+    let pages: Vec<_> = (0..200).map(|key| format!("page{key}")).collect();
+    assert_eq!(server.client().ask(&format!("DEL {}", pages.join(" "))), Value::Int(200));
     shrinks_to(&server, file_bytes * 2 / 5);
 }
 
 #[test]
 fn strings_that_are_overwritten_give_their_space_back() {
     let (mut server, file_bytes) = filled(|client| fill(client, "k", 0..300, 60_000, &[]));
-    fill(&mut server.client(), "k", 0..100, 1, &[]);
+    overwrite(&server, 0..100);
     shrinks_to(&server, file_bytes * 7 / 10);
     // Here the new values are in files before a survey sees them.
-    fill(&mut server.client(), "k", 100..300, 1, &[]);
+    overwrite(&server, 100..300);
     server.terminate();
     server.restart();
     shrinks_to(&server, MIB);
 }
 
-/// Up to 4 MiB may stay of what expires after a compaction has begun. That must fit between a quarter and a third.
 #[test]
 fn expired_fields_and_trimmed_entries_give_their_space_back() {
     let (server, file_bytes) = filled(|client| {
