@@ -258,8 +258,10 @@ fn redis_crate_works() -> redis::RedisResult<()> {
     let () = connection.mset(&[("a", b"\0\xff".to_vec()), ("b", vec![])])?;
     let values: Vec<Option<Vec<u8>>> = connection.mget(&["a", "b", "c"])?;
     assert_eq!(values, [Some(b"\0\xff".to_vec()), Some(vec![]), None]);
+    let began = Instant::now();
     assert!(connection.expire::<_, bool>("k", 100)?);
-    assert!((99..=100).contains(&connection.ttl::<_, i64>("k")?));
+    let ttl = connection.ttl::<_, i64>("k")?;
+    assert!((99 - began.elapsed().as_secs() as i64..=100).contains(&ttl), "{ttl}");
 
     let mut pipe = redis::pipe();
     for at in 0..1_000 {

@@ -1,6 +1,7 @@
 //! Runs the dialogues in dialogues/*.txt (format: dialogues/README.md) against Redis 8.8 and haypile, and compares
 //! every reply.
 
+use crate::transcripts::idle_seconds_max;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::{args, repository};
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 enum Step {
     Wait(Duration),
@@ -70,10 +71,12 @@ fn words(line: &str) -> Vec<Vec<u8>> {
 fn play(server: &Server, steps: &[(usize, Step)]) -> Vec<(usize, String)> {
     let mut clients: BTreeMap<char, Client> = BTreeMap::new();
     let (mut replies, mut numbers) = (Vec::new(), BTreeMap::new());
+    let mut waited = Instant::now();
     for (line, step) in steps {
         let (name, times, words) = match step {
             Step::Wait(time) => {
                 sleep(*time);
+                waited = Instant::now();
                 continue;
             }
             Step::Commands { client, times, words } => (client, *times, &words[..]),
@@ -100,6 +103,13 @@ fn play(server: &Server, steps: &[(usize, Step)]) -> Vec<(usize, String)> {
                 // Each greets with its own version.
                 Ok((Value::Map(_), _)) if words.first().is_some_and(|word| word == b"HELLO") => {
                     "hello".into()
+                }
+                // The second may tick while one server plays, and not while the other does.
+                Ok((Value::Int(idle), _))
+                    if words.get(1).is_some_and(|word| word == b"IDLETIME")
+                        && idle.cast_unsigned() <= idle_seconds_max(waited.elapsed()) =>
+                {
+                    "used since the last wait".into()
                 }
                 Ok((_, raw)) => raw.escape_ascii().to_string(),
                 Err(error) => format!("no reply: {:?}", error.kind()),

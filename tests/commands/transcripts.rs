@@ -6,7 +6,7 @@ use haypile_tests::nodes::registry::etcd_and_three;
 use haypile_tests::repository;
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A step of a dialogue.
 enum Step {
@@ -18,6 +18,8 @@ enum Step {
         expected: Vec<String>,
     },
     Wait(Duration),
+    /// The next reply is determined only for this long after the previous command was sent.
+    Within(Duration),
 }
 
 /// Which orders of the entries in a reply are accepted.
@@ -46,9 +48,9 @@ fn parse(text: &str) -> Result<Vec<Case>, String> {
             if !case.is_empty() {
                 cases.push(Case::new());
             }
-        } else if let Some(wait) = line.strip_prefix("! ") {
+        } else if let Some(timing) = line.strip_prefix("! ") {
             open = false;
-            case.push(Step::Wait(parse_wait(wait).ok_or_else(|| format!("line {line_number}: {line}"))?));
+            case.push(parse_timing(timing).ok_or_else(|| format!("line {line_number}: {line}"))?);
         } else if let Some((order, command)) = parse_command(line) {
             open = true;
             let command = command.to_string();
@@ -81,9 +83,14 @@ fn parse_command(line: &str) -> Option<(Order, &str)> {
     Some((order, command))
 }
 
-fn parse_wait(text: &str) -> Option<Duration> {
-    let ms = text.strip_prefix("wait ")?.strip_suffix(" ms")?;
-    ms.parse().ok().map(Duration::from_millis)
+fn parse_timing(text: &str) -> Option<Step> {
+    let (word, ms) = text.strip_suffix(" ms")?.split_once(' ')?;
+    let time = Duration::from_millis(ms.parse().ok()?);
+    match word {
+        "wait" => Some(Step::Wait(time)),
+        "within" => Some(Step::Within(time)),
+        _ => None,
+    }
 }
 
 /// Runs a case; returns the differences with their line numbers. `ends`: whether it ends before the reply to this command.
@@ -93,6 +100,8 @@ fn run_case(
     case: &Case,
     ends: impl Fn(&str, &str) -> bool,
 ) -> Vec<String> {
+    let began = Instant::now();
+    let (mut sent, mut deadline) = (began, None::<Instant>);
     assert_eq!(client.ask("SELECT 0"), Value::ok());
     assert_eq!(client.ask("FLUSHALL"), Value::ok());
     let mut failures = Vec::new();
@@ -105,18 +114,26 @@ fn run_case(
                 std::thread::sleep(*wait);
                 continue;
             }
+            Step::Within(time) => {
+                deadline = Some(sent + *time);
+                continue;
+            }
         };
         let Some(args) = split_line(command) else {
             failures.push(format!("line {line_number}: unbalanced quotes: {command}"));
             continue;
         };
+        sent = Instant::now();
         let reply = client.must(&args);
+        let is_late = deadline.take().is_some_and(|deadline| Instant::now() > deadline);
+        let aged = aged(command, expected, began.elapsed());
+        let expected = aged.as_ref().unwrap_or(expected);
         let reply =
             render(&if is_redis { haypile_tests::generator::xinfo::without_defaults(&reply) } else { reply });
         if ends(command, &reply) {
             break;
         }
-        if !agrees(&reply, expected, *order) {
+        if !is_late && !agrees(&reply, expected, *order) {
             let expected = expected.join("\n");
             failures.push(format!(
                 "line {line_number}: {}\nexpected: {}\n   reply: {}",
@@ -127,6 +144,29 @@ fn run_case(
         }
     }
     failures
+}
+
+/// What a command that reads the clock may answer once its case has taken this long. `None`: time changes nothing.
+fn aged(command: &str, expected: &[String], elapsed: Duration) -> Option<Vec<String>> {
+    let range = expected.first()?.strip_prefix("(integer) ")?;
+    let (low, high) = range.split_once("..").unwrap_or((range, range));
+    // Negative replies are no times.
+    let (low, high) = (low.parse::<u64>().ok()?, high.parse::<u64>().ok()?);
+    let ms = elapsed.as_millis() as u64 + 1;
+    let (low, high) = match command.rsplit_once(' ')?.0 {
+        // It rounds to the nearest second.
+        "TTL" => (low.min(high.saturating_sub((ms + 500) / 1000)), high),
+        "PTTL" => (low.min(high.saturating_sub(ms)), high),
+        "OBJECT IDLETIME" => (low, high + idle_seconds_max(elapsed)),
+        _ => return None,
+    };
+    Some(vec![format!("(integer) {low}..{high}")])
+}
+
+/// The most that OBJECT IDLETIME answers for a key that was used within this time. It counts the ticks of a clock of
+/// whole seconds, which Redis reads only every 100 ms.
+pub fn idle_seconds_max(elapsed: Duration) -> u64 {
+    (elapsed + Duration::from_millis(100)).as_secs() + 1
 }
 
 /// Compares line by line. Trailing blanks are ignored, since editors may remove them.
@@ -351,6 +391,20 @@ fn a_wrong_reply_is_seen() {
     assert!(!agrees("(nil)", &["(string of 5 bytes)"]));
     assert!(agrees("1) \"a b\"", &["1) (any string)"]));
     assert!(!agrees("1) (nil)", &["1) (any string)"]));
+}
+
+#[test]
+fn times_may_be_off_only_by_what_has_elapsed() {
+    for (command, written, ms, range) in [
+        ("TTL k", "100", 5, Some("100..100")),
+        ("TTL k", "99..100", 2_600, Some("97..100")),
+        ("TTL k", "-1", 2_600, None),
+        ("OBJECT IDLETIME k", "0", 5, Some("0..1")),
+        ("LLEN k", "100", 2_600, None),
+    ] {
+        let lines = |number: &str| vec![format!("(integer) {number}")];
+        assert_eq!(aged(command, &lines(written), Duration::from_millis(ms)), range.map(lines), "{command}");
+    }
 }
 
 #[test]
