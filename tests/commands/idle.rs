@@ -143,6 +143,9 @@ fn who_reads_nothing_of_what_it_has_asked_for_can_be_removed() {
     let mut local = UnixStream::connect(&socket).expect("it listens there, too");
     local.write_all(&b"GET k\r\n".repeat(30)).expect("it reads");
     until("it is there", || clients(&mut operator) == 3);
+    // Subscribers have no timeout, so the operator stays even if this thread stalls.
+    operator.ask("HELLO 3");
+    operator.ask("SUBSCRIBE nothing");
     assert_eq!(operator.ask("CONFIG SET timeout 1"), Value::ok());
     until("its time is over", || clients(&mut operator) == 1);
 }

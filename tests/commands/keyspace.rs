@@ -209,7 +209,8 @@ fn fields_that_have_expired_and_are_not_deleted_yet_are_neither_drawn_nor_dumped
     for key in ["none", "some"] {
         assert_eq!(client.ask(&format!("HSETEX {key} PX 2000 FIELDS 1000{pairs}")), Value::Int(1));
     }
-    client.ask("HPERSIST some FIELDS 3 f1 f2 f3");
+    // Unlike HPERSIST, this also makes them last if they have expired already.
+    client.ask("HSET some f1 v f2 v f3 v");
     std::thread::sleep(Duration::from_millis(2100));
     let drawn = client.ask("HRANDFIELD some -100");
     let drawn: BTreeSet<_> = drawn.items().iter().map(Value::said).collect();
