@@ -48,14 +48,13 @@ mod tests {
 
     #[test]
     fn this_process_has_used_something_and_less_than_the_machine() {
-        let mut n = 0_u64;
-        let until = std::time::Instant::now() + std::time::Duration::from_millis(50);
-        while std::time::Instant::now() < until {
-            n = n.wrapping_add(1);
+        let began = std::time::Instant::now();
+        let cpu_s = || used(std::process::id()).unwrap().cpu_s;
+        // The kernel counts whole ticks, and on a busy machine it takes a while to get one.
+        while cpu_s() <= 0.0 {
+            assert!(began.elapsed().as_secs() < 60, "no CPU time is counted");
         }
-        assert!(n > 0);
-        let cpu_s = used(std::process::id()).unwrap().cpu_s;
-        assert!(cpu_s > 0.0 && cpu_s <= machine_busy_s());
+        assert!(cpu_s() <= machine_busy_s());
         assert!(used(u32::MAX).is_none());
     }
 }

@@ -262,26 +262,42 @@ mod tests {
                     there.map_or(0, |at| String::from_utf8_lossy(&at.value).parse().expect("a number"));
                 let at = there.map_or(NEW, |at| at.revision);
                 let next = (count + 1).to_string();
-                done += u32::from(run(registry.swap(&[("count", at)], &[("count", &next)], None)));
+                done += u32::from(run(async {
+                    let swapped = registry.swap(&[("count", at)], &[("count", &next)], None).await;
+                    match swapped {
+                        // The lock is not fair, and the others may sync files for longer than `LOCK_WAIT`.
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+                        other => other,
+                    }
+                }));
             }
         };
         thread::scope(|scope| (0..4).for_each(|of| drop(scope.spawn(move || add(of)))));
         assert_eq!(run(registry(dir.path()).read())["count"].value, b"80");
     }
 
+    /// As if so many seconds had passed.
+    fn age_leases(registry: &FileRegistry, seconds: u64) {
+        let mut stored = FileContent::read(&registry.file).expect("the disk works");
+        for lease in stored.leases.values_mut() {
+            lease.until_ms = lease.until_ms.saturating_sub(seconds * 1000);
+        }
+        stored.write(&registry.file).expect("the disk works");
+    }
+
     #[test]
     fn what_has_a_lease_goes_with_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let registry = registry(dir.path());
-        let lease = run(registry.lease(1));
+        let lease = run(registry.lease(1000));
         assert!(run(registry.swap(&[("leader", NEW)], &[("leader", "a")], Some(&lease))));
         assert!(!run(registry.swap(&[("leader", NEW)], &[("leader", "b")], Some(&lease))));
         assert!(run(registry.swap(&[], &[("other", "stays")], None)));
-        thread::sleep(Duration::from_millis(600));
+        age_leases(&registry, 600);
         assert!(run(registry.keep_alive(&lease)));
-        thread::sleep(Duration::from_millis(600));
+        age_leases(&registry, 600);
         assert!(run(registry.read()).contains_key("leader"));
-        thread::sleep(Duration::from_millis(600));
+        age_leases(&registry, 600);
         assert!(!run(registry.keep_alive(&lease)));
         assert!(run(registry.read()).into_keys().eq(["other".to_owned()]));
         assert!(!run(registry.swap(&[], &[("leader", "a")], Some(&lease))), "it has ended");

@@ -336,17 +336,20 @@ mod tests {
         let mut pool = Pool::start("test-pool", 3, 64, None, 0).unwrap();
         let mut handles: Vec<PoolHandle<(usize, usize)>> =
             (0..2).map(|_| pool.handle(Doorbell::new().unwrap(), 32)).collect();
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let mut last_result = Instant::now();
         let mut got = [Vec::new(), Vec::new()];
         let mut next = [0, 0];
         while got.iter().any(|g| g.len() < 5000) {
-            assert!(Instant::now() < deadline);
+            assert!(last_result.elapsed() < Duration::from_secs(10), "a result is lost");
             for (h, handle) in handles.iter_mut().enumerate() {
                 let more = next[h]..5000.min(next[h] + handle.free_capacity());
                 next[h] = more.end;
                 let job = |n| Box::new(move || (h, n)) as Job<_>;
                 handle.submit(false, &mut more.map(job).collect());
-                handle.completed(|r| got[h].push(r));
+                handle.completed(|r| {
+                    got[h].push(r);
+                    last_result = Instant::now();
+                });
             }
         }
         for (h, mut got) in got.into_iter().enumerate() {

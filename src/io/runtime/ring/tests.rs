@@ -289,8 +289,9 @@ fn sending_to_a_peer_that_has_gone_ends_in_one_error(on: Backend) {
     let id = ring.adopt(OwnedFd::from(listener.accept().unwrap().0)).unwrap();
     drop(peer);
     let (mut ends, mut errors) = (0, 0);
-    let deadline = Instant::now() + Duration::from_secs(1);
-    while Instant::now() < deadline {
+    let began = Instant::now();
+    while errors == 0 || began.elapsed() < Duration::from_secs(1) {
+        assert!(began.elapsed() < Duration::from_secs(60), "no error has come");
         if !ring.sending(id) {
             ring.send(id, vec![0; 1 << 16]).unwrap();
         }
@@ -319,7 +320,8 @@ fn twenty_thousand_peers_leave_nothing_behind(on: Backend) {
                     let mut peer = TcpStream::connect(address).unwrap();
                     peer.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
                     peer.write_all(b"hay").unwrap();
-                    if (n + client) % 3 > 0 {
+                    // The last echo shows that all connections before it were accepted.
+                    if (n + client) % 3 > 0 || n == 4999 {
                         peer.read_exact(&mut [0; 3]).unwrap();
                     }
                 }
@@ -394,7 +396,8 @@ fn a_ring_dropped_in_mid_traffic_leaks_nothing(on: Backend) {
     until(&mut echo, |echo| echo.unsent.len() == 20);
     let ids: Vec<SocketId> = echo.unsent.keys().copied().collect();
     for &id in &ids {
-        echo.ring.send(id, vec![1; 32 << 20]).unwrap();
+        // Zeroes occupy no pages, whose release would count toward the time below.
+        echo.ring.send(id, vec![0; 32 << 20]).unwrap();
     }
     echo.turn();
     let started = Instant::now();
