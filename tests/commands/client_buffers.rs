@@ -102,6 +102,22 @@ fn clients_that_get_on_wait_for_each_other_and_none_is_disconnected() {
 }
 
 #[test]
+fn clients_that_pause_as_for_a_lost_packet_are_not_disconnected() {
+    let server = Server::start(Options::shards(1).with(&["--maxmemory-clients", "16MiB"]));
+    let (first, second) = (half_a_command(6_000_000), [&vec![b'x'; 3_000_000][..], b"\r\n"].concat());
+    let set = |client: &mut Client| {
+        client.set_timeout(Duration::from_secs(60));
+        client.write_raw(&first).unwrap();
+        thread::sleep(Duration::from_millis(500));
+        client.write_raw(&second).unwrap();
+        assert_eq!(client.read().unwrap(), Value::ok());
+    };
+    let mut clients = [(); 4].map(|()| server.client());
+    thread::scope(|scope| clients.iter_mut().for_each(|client| drop(scope.spawn(|| set(client)))));
+    assert_eq!(server.client().info("evicted_clients"), 0);
+}
+
+#[test]
 fn long_replies_wait_for_clients_that_read_theirs() {
     let server = Server::start(Options::shards(2).memory_budget("256MiB"));
     let value = noise(0, 4 << 20).repeat(2);

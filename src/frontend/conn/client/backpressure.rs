@@ -175,6 +175,11 @@ impl MemoryWaits {
             Some((_, since_ms)) if now_ms >= since_ms + WAIT_MAX_MS => waiting.take(1).next(),
             // Choose the client that seems nearest to the end of its command.
             _ if connections.memory.ms_since_progress() >= STALLED_MS => waiting
+                .filter(|(index, bytes)| {
+                    !connections
+                        .memory
+                        .is_too_early_for(bytes.saturating_sub(connections[*index].input.held_bytes()))
+                })
                 .min_by_key(|(index, bytes)| *bytes as i64 - 2 * connections[*index].input.len() as i64),
             _ => None,
         };

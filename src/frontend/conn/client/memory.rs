@@ -132,6 +132,14 @@ impl BufferMemory {
         used + more <= most || all.saturating_sub(held) <= quarter / 2
     }
 
+    /// Whether a long command should wait on, because `more` bytes would have clients disconnected that may only have
+    /// lost a packet.
+    pub(super) fn is_too_early_for(&self, more: usize) -> bool {
+        !self.is_little(more)
+            && self.node.bytes.load(Relaxed).saturating_add(more) > self.max_bytes
+            && self.ms_since_progress() < WAIT_MS
+    }
+
     /// Whether this core must disconnect clients to bring the node down to so many eighths of the limit.
     pub fn is_above(&self, eighths: usize) -> bool {
         let (bytes, spared_bytes) = (self.max_bytes / 8 * eighths, self.node.spared_bytes.load(Relaxed));
