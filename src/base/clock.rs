@@ -1,4 +1,4 @@
-//! The time for one core. It is read once at the start of a turn, so that it is the same for the whole turn.
+//! The time for one core. It is read at the start of a turn, and before the messages of other cores are handled.
 //!
 //! The wall clock gives the date and time, and an operator or NTP may set it. The monotonic clock cannot be
 //! set, and is used for intervals and deadlines.
@@ -105,7 +105,7 @@ impl Clock {
         Clock { wall_us: now_ms * 1000, monotonic_us: 0, is_manual: true }
     }
 
-    /// Reads the system's clocks, once per turn. Does nothing on a manual clock.
+    /// Reads the system's clocks. Does nothing on a manual clock.
     pub fn tick(&mut self) {
         if !self.is_manual {
             self.wall_us = since_epoch().as_micros() as u64;

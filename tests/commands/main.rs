@@ -14,6 +14,7 @@ mod differential;
 mod dump;
 mod events;
 mod fast_paths;
+mod hop_times;
 mod hot_keys;
 mod idle;
 mod instructions;

@@ -333,12 +333,16 @@ impl Serving {
             self.core.handle_message(message);
         }
         let core = &mut self.core;
+        // No command may run with a time from before it was sent: its keys would expire early, or be seen too long.
+        if links.lanes.count_waiting(Knob::MessagesPerTurn.lower(limits::MESSAGES_PER_TURN_MAX)) > 0 {
+            core.owner.context.clock.tick();
+        }
         let mut arrived = Vec::new();
         let take = |_, parcel| match parcel {
             LaneMessage::Message(message) => core.handle_message(message),
             LaneMessage::Connection(moving) => arrived.push(moving),
         };
-        busy |= links.lanes.receive(Knob::MessagesPerTurn.lower(limits::MESSAGES_PER_TURN_MAX), take) > 0;
+        busy |= links.lanes.receive_counted(take) > 0;
         for moving in arrived {
             self.arrived(*moving).map_err(|error| Fault::new("taking a connection over", error))?;
         }

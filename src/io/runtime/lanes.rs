@@ -20,6 +20,8 @@ pub struct Lanes<T> {
     core: usize,
     outgoing: Vec<Option<Outgoing<T>>>,
     incoming: Vec<Option<Consumer<T>>>,
+    /// For each incoming lane, how many messages `receive_counted` takes.
+    counted: Vec<usize>,
     /// The lane with which the next `receive` starts, so that a busy core does not starve the others.
     first: usize,
 }
@@ -37,7 +39,13 @@ impl Mesh {
     pub fn new<T: Send>(cores: usize, capacity: usize) -> Vec<Lanes<T>> {
         assert!(capacity > 0, "a lane holds at least one message");
         let mut all: Vec<Lanes<T>> = (0..cores)
-            .map(|core| Lanes { core, outgoing: Vec::new(), incoming: Vec::new(), first: 0 })
+            .map(|core| Lanes {
+                core,
+                outgoing: Vec::new(),
+                incoming: Vec::new(),
+                counted: vec![0; cores],
+                first: 0,
+            })
             .collect();
         for from in 0..cores {
             for to in 0..cores {
@@ -116,12 +124,26 @@ impl<T: Send> Lanes<T> {
     }
 
     /// Passes up to `limit` messages of each lane to `take(from, message)`; returns their number.
-    pub fn receive(&mut self, limit: usize, mut take: impl FnMut(usize, T)) -> usize {
+    pub fn receive(&mut self, limit: usize, take: impl FnMut(usize, T)) -> usize {
+        self.count_waiting(limit);
+        self.receive_counted(take)
+    }
+
+    /// Counts up to `limit` messages of each lane; returns their number.
+    pub fn count_waiting(&mut self, limit: usize) -> usize {
+        for (counted, lane) in self.counted.iter_mut().zip(&self.incoming) {
+            *counted = lane.as_ref().map_or(0, |lane| lane.slots().min(limit));
+        }
+        self.counted.iter().sum()
+    }
+
+    /// Like `receive`, but leaves the messages that have come since `count_waiting`.
+    pub fn receive_counted(&mut self, mut take: impl FnMut(usize, T)) -> usize {
         let cores = self.incoming.len();
         let mut taken = 0;
         for from in (self.first..cores).chain(0..self.first) {
             let Some(lane) = &mut self.incoming[from] else { continue };
-            for _ in 0..limit {
+            for _ in 0..std::mem::take(&mut self.counted[from]) {
                 let Ok(message) = lane.pop() else { break };
                 take(from, message);
                 taken += 1;
