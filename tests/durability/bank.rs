@@ -10,6 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const START: i64 = 1000;
+/// A run with no more transfers proves too little.
+const TRANSFERS_MIN: u64 = 1000;
 
 struct Plan {
     accounts: u32,
@@ -137,7 +139,9 @@ fn run(plan: &Plan) {
             }
             eprintln!("{sums} sums on the replica");
         });
-        while Instant::now() < end && !on_replica.is_finished() {
+        // On a busy machine the restarts may take most of the time.
+        let overtime = || Duration::from_secs(if done.load(Relaxed) > TRANSFERS_MIN { 0 } else { 60 });
+        while Instant::now() < end + overtime() && !on_replica.is_finished() {
             assert_eq!(sum(&mut reader, plan.accounts), Some(right), "on the primary");
             if Instant::now() >= kill_at {
                 primary.kill9();
@@ -148,7 +152,7 @@ fn run(plan: &Plan) {
         }
     });
     let (done, refused) = (done.into_inner(), refused.into_inner());
-    assert!(done > 1000 && refused > 0, "{done} transfers, {refused} refused");
+    assert!(done > TRANSFERS_MIN && refused > 0, "{done} transfers, {refused} refused");
     assert_eq!(sum(&mut primary.client(), plan.accounts), Some(right));
     eventually("the replica has the same", || {
         is_up(&replica) && sum(&mut replica.client(), plan.accounts) == Some(right)

@@ -207,6 +207,7 @@ fn slots_leave_a_shard_with_a_damaged_segment_at_the_second_attempt() {
                 assert!(client.ask("INCR count").int().is_some());
             }
         });
+        eventually("the writer has begun", || server.client().ask("EXISTS count") == Value::Int(1));
         let move_slots = || pk(server.address(), "MOVESLOT 0-511 1");
         let said = [move_slots(), move_slots()];
         moved.store(true, Relaxed);

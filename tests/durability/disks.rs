@@ -96,6 +96,8 @@ fn add_one_and_empty_another(mib: [u32; 4], keys: usize, kills: u64) {
     assert_files_are_spread(&mut server);
     let writers = Writers::start(&[server.address(); 2], "w", true);
     writers.await_more(200);
+    // Until the first kill. At full speed, all shards could move between two looks at INFO.
+    assert_eq!(server.client().ask("CONFIG SET copy-bytes-per-second 400000"), Value::ok());
     let began = Instant::now();
     set_disks(&mut server, &dirs[1..]);
     for moving in ["moving shard", "slots to"] {

@@ -57,11 +57,10 @@ fn overflow(mib: u64, times: u64, bytes: usize) {
     assert_eq!(kept + evicted as usize, keys);
     assert_eq!(existing(&mut client, "k", keys - kept / 3..keys), kept / 3, "the newest keys stay");
     primary.kill9();
+    // A start estimates the size of the data anew, and may find it above the limit.
+    primary.options = options(2, mib, "noeviction");
     primary.restart();
-    assert_eq!(
-        existing(&mut primary.client(), "k", 0..keys - kept * 3 / 2),
-        existing(&mut replica.client(), "k", 0..keys - kept * 3 / 2)
-    );
+    assert_eq!([&primary, &replica].map(|node| existing(&mut node.client(), "k", 0..keys)), [kept; 2]);
 }
 
 #[test]
@@ -158,7 +157,7 @@ fn pages_in_use_among_counters(options: Options, counters: usize) -> usize {
         fill(&mut client, "page", from..from + 5, PAGE_BYTES, &["EX", "9000"]);
         read(&mut client, "hot", 0..30);
     }
-    assert!(client.info("evicted_keys") as usize > pages / 4);
+    eventually("eviction catches up", || client.info("evicted_keys") as usize > pages / 4);
     existing(&mut client, "hot", 0..30)
 }
 

@@ -62,7 +62,11 @@ fn disk_fills(budget: &'static str, shards: u16) {
     println!("{budget}, {shards} shards: {count} values fit");
     assert!(refused.starts_with("ERR no space left on the disk"), "{refused}");
     assert!(client.ask("GET large") == Value::Bulk(kept), "it has another value");
-    assert!(client.ask("INFO persistence").said().contains("aof_last_write_status:err"));
+    // A flush that ends between the refusal and INFO makes room again.
+    eventually("INFO says that it is full", || {
+        set_until_refused(&mut client, &mut count);
+        client.ask("INFO persistence").said().contains("aof_last_write_status:err")
+    });
     check_filled(&mut client, count);
     assert!(server.alive());
     // It starts without a free byte too.
@@ -73,16 +77,13 @@ fn disk_fills(budget: &'static str, shards: u16) {
     check_filled(&mut client, count);
     set_until_refused(&mut client, &mut count);
     disk.make_room();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while set(&mut client, count) != Value::ok() {
-        assert!(Instant::now() < deadline, "it does not heal:\n{}", server.log_tail());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    count += 1;
-    for _more in 0..20 {
-        assert_eq!(set(&mut client, count), Value::ok());
-        count += 1;
-    }
+    // Each shard looks for room once a second, for its log and for its files separately. So one write that is taken says
+    // nothing about the next.
+    eventually("it heals", || {
+        let taken = (count..count + 21).take_while(|at| set(&mut client, *at) == Value::ok()).count();
+        count += taken;
+        taken == 21
+    });
     check_filled(&mut client, count);
     server.kill9();
     server.restart();
@@ -494,7 +495,10 @@ fn a_backup_for_which_there_is_no_room_says_so_and_leaves_nothing() {
     let dumps = disk.data();
     let server = Server::start(Options::shards(2).with(&["--dump-path", &dumps.to_string_lossy()]));
     let mut client = server.client();
-    (0..1_000).for_each(|at| assert_eq!(set(&mut client, at), Value::ok()));
+    // The values would fit if a late first flush had compressed them. These keys are on both shards.
+    (0..30).for_each(|at| assert_eq!(set(&mut client, at), Value::ok()));
+    client.wait_for_first_flush();
+    (30..1_000).for_each(|at| assert_eq!(set(&mut client, at), Value::ok()));
     let said = client.ask("SAVE").error_text();
     assert!(said.to_lowercase().contains("no space left"), "{said}");
     assert_eq!(fs::read_dir(&dumps).expect("it is there").count(), 0);

@@ -57,6 +57,15 @@ fn session_name(session: usize) -> String {
     format!("{:032x}", (session as u128 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835))
 }
 
+/// A client whose reply to HGETALL has begun, and which reads none of it. The hash must be larger than the buffers between
+/// server and client.
+fn slow_reader(server: &Server, key: &str) -> Client {
+    let mut slow = server.client();
+    slow.send(&args!["HGETALL", key]).expect("it is connected");
+    assert_eq!(slow.tcp().peek(&mut [0]).expect("the reply begins"), 1);
+    slow
+}
+
 /// Reads the rest of an HGETALL whose client has waited, and whose hash is gone.
 fn assert_is_whole(slow: &mut Client, value: &[u8]) {
     let Value::Array(all) = slow.read().expect("the reply goes on") else {
@@ -163,9 +172,7 @@ fn space_comes_back_while_a_client_reads_slowly_and_others_write_much() {
     for key in [NAMES[0], NAMES[1], NAMES[2]] {
         fill(&mut client, "HSET", key, |at| vec![name(at), value.clone()]);
     }
-    // More than the buffers between server and client hold.
-    let mut slow = server.client();
-    slow.send(&args!["HGETALL", NAMES[0]]).expect("it is connected");
+    let mut slow = slow_reader(&server, NAMES[0]);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -200,11 +207,8 @@ fn flushed_data_gives_its_space_back_while_a_client_reads_slowly() {
         let other: Vec<u8> = (0..10_000).map(|_| random.u8(..)).collect();
         assert_eq!(client.must(&args!["SET", format!("other{at}"), other]), Value::ok());
     }
-    // More than the buffers between server and client hold.
-    let mut slow = server.client();
-    slow.send(&args!["HGETALL", "read"]).expect("it is connected");
-    std::thread::sleep(Duration::from_secs(1));
-    assert!(client.info("file_bytes") > 10 << 20);
+    let mut slow = slow_reader(&server, "read");
+    wait_until(&mut client, 20, |client| client.info("file_bytes") > 10 << 20);
     assert_eq!(client.ask("FLUSHALL"), Value::ok());
     wait_until(&mut client, 40, |client| client.info("file_bytes") <= 5 << 20);
     assert_is_whole(&mut slow, &value);

@@ -253,13 +253,17 @@ fn an_archive_that_cannot_be_reached_goes_on_later() {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
+    // The backlog is measured once a second. Until then INFO has the old size, and the log could still be sent.
+    eventually("the log is given up", || {
+        server.log_tail().contains("the archive was not reached for too long")
+    });
     eventually("the failure shows", || !persistence(&mut client, "archive_last_error").is_empty());
     let waiting =
         || persistence(&mut server.client(), "archive_waiting_bytes").parse::<u64>().expect("a number");
     eventually("no more than that waits", || waiting() <= 6 << 20);
+    let before = persistence(&mut client, "archive_last_base");
     fs::remove_file(&path).expect("it is ours");
     fs::rename(&away, &path).expect("it is ours");
-    let before = persistence(&mut client, "archive_last_base");
     eventually("there is a new base", || persistence(&mut client, "archive_last_base") != before);
     eventually("nothing fails any more", || persistence(&mut client, "archive_last_error").is_empty());
     archived(&mut client);

@@ -194,6 +194,9 @@ fn a_transaction_within_a_repaired_disk_is_whole_or_absent() {
     for (loses, expected) in [(0, "old"), (1, "new")] {
         let (top, dirs) = directories::<2>();
         let mut server = started(&dirs);
+        // A later first flush could hold the record that the log is to lose. These keys are on all shards.
+        fill(&mut server.client(), "k", 0..100, 1, &[]);
+        server.client().wait_for_first_flush();
         let number = |name: String| name.strip_prefix("shard-")?.parse().ok();
         let shards: Vec<usize> = names(&dirs[0]).into_iter().filter_map(number).collect();
         let [one, two] = [0, 1].map(|at| key_of_shard(&server, shards[at]));
