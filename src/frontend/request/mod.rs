@@ -41,7 +41,7 @@ use session::Session;
 pub struct Ctx<'a> {
     pub session: &'a mut Session,
     pub node: &'a mut Node,
-    /// Milliseconds since the epoch; the same for a whole turn.
+    /// Milliseconds since the epoch, when the core last read its clock.
     pub now_ms: u64,
 }
 
