@@ -5,6 +5,7 @@ mod applications;
 mod audit;
 mod backups;
 mod balance;
+mod beginnings;
 mod blocked;
 mod cluster;
 mod cluster_clients;
