@@ -424,7 +424,8 @@ fn scheduled_backups_keep_their_number_and_say_when_they_fail() {
         "config set cluster_backup {place}/nightly cluster_backup_seconds 1 cluster_backup_keep 2"
     ));
     let manifest = |number: u32| dir.path().join(format!("nightly/manifests/{number:010}.manifest"));
-    eventually("there are backups", || manifest(2).exists());
+    // Each one is kept for only about two seconds.
+    eventually("there are backups", || (2..100).any(|number| manifest(number).exists()));
     eventually("old ones are removed", || !manifest(1).exists() && !manifest(2).exists());
     assert_eq!(cluster.nodes[0].client().ask("SET key value"), Value::ok());
     eventually("a backup has the key", || {

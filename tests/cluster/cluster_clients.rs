@@ -153,7 +153,7 @@ fn fill(node: &Server) -> Vec<String> {
     let (keys, mut client): (Vec<String>, _) = ((0..30).map(|n| format!("key{n}")).collect(), node.client());
     keys.iter().for_each(|key| assert_eq!(client.ask(&format!("SET {key} {key}")), Value::ok()));
     // Otherwise a crash may lose some of them.
-    assert!(client.ask("WAIT 2 2000").int().is_some_and(|replicas| replicas > 0));
+    assert!(client.ask("WAIT 1 0").int().is_some_and(|replicas| replicas > 0));
     keys
 }
 

@@ -71,6 +71,26 @@ impl Page {
         rows
     }
 
+    /// Waits until each row below the titles is as expected. The headline is ahead of the tables, since it leaves out
+    /// the reports of nodes that are older than the map.
+    fn await_rows(&mut self, table: &str, holds: impl Fn(&[String]) -> bool) -> Vec<Vec<String>> {
+        let mut rows: Vec<Vec<String>> = Vec::new();
+        eventually(&format!("the table {table} is up to date"), || {
+            let now = self.rows(table);
+            if now != rows {
+                println!("{now:?}");
+            }
+            rows = now;
+            rows[1..].iter().all(|row| holds(row.as_slice()))
+        });
+        rows
+    }
+
+    /// Waits for this state. It can change once more when the nodes first report on a new map.
+    fn await_state(&mut self, state: &str) {
+        eventually(&format!("the state is {state}"), || self.ask("state") == state);
+    }
+
     /// Goes to another page of the console.
     fn open_page(&mut self, name: &str) {
         assert_eq!(self.ask(&format!("open {name}")), Json::Null);
@@ -138,18 +158,17 @@ fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
     let Some((_dir, mut registry, mut nodes)) = etcd_and_three(&[]) else { return };
     let mut page = Page::open(&nodes[0]);
     page.says("All 1024 slots are served, and every node is there.");
-    assert_eq!(page.ask("state"), "good");
+    page.await_state("good");
     page.open_page("Nodes");
-    let rows = page.rows("Nodes");
+    let rows =
+        page.await_rows("Nodes", |row| row[1] == "now" && (row[3] == "683 of 683" || row[3] == "682 of 682"));
     assert_eq!(rows.len(), 4, "{rows:?}");
     for node in &nodes {
-        let row = rows.iter().find(|row| row[0].starts_with(&node.address().to_string()));
-        let row = row.unwrap_or_else(|| panic!("{} in {rows:?}", node.address()));
-        assert!(row[1] == "now" && (row[3] == "683 of 683" || row[3] == "682 of 682"), "{row:?}");
+        let address = node.address().to_string();
+        assert!(rows.iter().any(|row| row[0].starts_with(&address)), "{address} in {rows:?}");
     }
     page.open_page("Slots");
-    let rows = page.rows("Ranges");
-    assert!(rows.len() == 4 && rows[1..].iter().all(|row| row[4] == "as wanted"), "{rows:?}");
+    assert_eq!(page.await_rows("Ranges", |row| row[4] == "as wanted").len(), 4);
     page.ask("point 1023 64 16");
     assert!(page.text().contains("Slot 1023: primary "));
     page.ask("back");
@@ -165,16 +184,14 @@ fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
         text.contains("All 1024 slots are served") && text.contains("it copies what it has missed"),
         "{text}"
     );
-    assert_eq!(page.ask("state"), "warning");
+    page.await_state("warning");
     page.ask(&format!("cause Node {dead} is silent."));
     eventually("it is still shown", || page.rows("Nodes").iter().any(|row| row[0].starts_with(&dead)));
     let rows = page.rows("Nodes");
     let row = rows.iter().find(|row| row[0].starts_with(&dead)).expect("it is still shown");
     assert!(row[1].ends_with("ago: old") && row[2].starts_with("was "), "{row:?}");
     page.open_page("Slots");
-    eventually("others have its slots", || page.rows("Ranges").iter().all(|row| row[2] != dead));
-    let rows = page.rows("Ranges");
-    assert!(rows[1..].iter().all(|row| row[4] == "a copy is missing"), "{rows:?}");
+    page.await_rows("Ranges", |row| row[2] != dead && row[4] == "a copy is missing");
     page.all_fit("dead");
     // Most copies are missing now.
     nodes[2].kill9();
@@ -189,7 +206,7 @@ fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
     nodes[1].restart();
     nodes[2].restart();
     page.says("All 1024 slots are served, and every node is there.");
-    assert_eq!(page.ask("state"), "good");
+    page.await_state("good");
     // One that hangs makes no node look silent.
     harness::signal(registry.child.id(), "STOP");
     for _ in 0..40 {

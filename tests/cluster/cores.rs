@@ -99,6 +99,18 @@ fn slots_by_core(node: &Server) -> BTreeMap<String, SlotSet> {
     cores
 }
 
+/// The index of the last record of each slot of the tables 0 and 1, as the node would tell it to an election.
+fn positions(node: &Server) -> [BTreeMap<u16, u64>; 2] {
+    let said = node.client().must(&args!["HAYPILE-CLUSTER", "\"Has\""]).said();
+    let said: serde_json::Value = serde_json::from_str(&said).expect("it is JSON");
+    let vote = &said["Has"][1];
+    [&vote["positions"], &vote["of_others"][0][1]].map(|of| {
+        let all: Option<Vec<(u16, u64, u64)>> =
+            serde_json::from_value(of.clone()).expect("they are positions");
+        all.into_iter().flatten().map(|(slot, _, index)| (slot, index)).collect()
+    })
+}
+
 #[test]
 fn the_cores_of_a_new_cluster_are_even_whatever_happens() {
     let nodes = [Options::shards(2), Options::shards(3), Options { cores: 3, ..Options::shards(3) }];
@@ -106,6 +118,11 @@ fn the_cores_of_a_new_cluster_are_even_whatever_happens() {
     cluster.assert_even(1);
     cluster.run(&["table", "add", "orders", "--copies", "3"]);
     cluster.assert_even(1);
+    // A replica that is ahead in only one shard of the lost node would be elected for every third slot.
+    eventually("all copies have the same records", || {
+        let first = positions(&cluster.nodes[0]);
+        cluster.nodes[1..].iter().all(|node| positions(node) == first)
+    });
     let mut lost = cluster.nodes.remove(1);
     lost.kill9();
     eventually("the others have its slots", || cluster.own(&lost).is_empty());

@@ -156,8 +156,9 @@ fn a_drained_node_can_be_stopped_and_no_client_notices() {
 fn a_stopping_node_waits_for_replicas_that_are_reconnecting() {
     let mut cluster = Cluster::start(3, &[]);
     let mut client = cluster.nodes[0].client();
-    eventually("it has both replicas", || {
-        client.info_text().matches("state=connected,behind=0").count() == 2
+    eventually("it has its links to both primaries, and both replicas", || {
+        let info = client.info_text();
+        ["state=connected,behind=0", "state=online"].into_iter().all(|state| info.matches(state).count() == 2)
     });
     assert_eq!(client.ask("CLIENT KILL TYPE replica"), Value::Int(2));
     write(&cluster.nodes[0], "late");

@@ -275,7 +275,16 @@ impl Pods {
         self.publish_names();
         eventually("the cluster has formed", || is_balanced(&self.status(), 3));
         self.await_ready();
-        self.write(0);
+        self.write_to_all_copies();
+    }
+
+    /// Writes the keys so that no crash loses them. WAIT fails if their slots have moved meanwhile.
+    fn write_to_all_copies(&self) {
+        let mut client = self.client(0);
+        eventually("all copies have the keys", || {
+            write_keys(&mut client);
+            client.ask("WAIT 2 5000") == Value::Int(2)
+        });
     }
 
     /// Kills a pod, and waits until the others serve its slots. Only with `MAJORITY` do they have its last writes.
@@ -350,10 +359,13 @@ impl Pods {
     }
 
     fn write(&self, pod: usize) {
-        let mut client = self.client(pod);
-        for key in 0..KEYS {
-            assert_eq!(client.must(&args!["SET", format!("key{key}"), key.to_string()]), Value::ok());
-        }
+        write_keys(&mut self.client(pod));
+    }
+}
+
+fn write_keys(client: &mut Client) {
+    for key in 0..KEYS {
+        assert_eq!(client.must(&args!["SET", format!("key{key}"), key.to_string()]), Value::ok());
     }
 }
 
@@ -503,7 +515,7 @@ fn scale_down(dead: &[usize]) {
     (0..5).rev().for_each(|pod| pods.start(pod, 1 + pod as u8));
     pods.publish_names();
     pods.await_ready();
-    pods.write(0);
+    pods.write_to_all_copies();
     eventually("all vote", || pods.status().contains("for the registry, 2 nodes may fail"));
     if !dead.is_empty() {
         pods.stop(dead, "KILL");

@@ -2,7 +2,7 @@
 //! another node, for a client that notices when the slots change hands, and for lost or partial transactions.
 
 use haypile_tests::args;
-use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, installed};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk};
@@ -341,9 +341,15 @@ fn a_table_changes_its_layout_while_clients_work() {
 
 #[test]
 fn backups_of_a_spread_cluster_are_restored_as_a_single_table() {
-    let Some((dir, mut registry, mut nodes)) = etcd_and_three(&["--cluster-copies", "1"]) else { return };
+    if !installed("etcd") {
+        return;
+    }
+    // With one copy, the first node begins alone if the next one registers a second later.
+    let (dir, mut registry, mut nodes) = (0..5)
+        .filter_map(|_| etcd_and_three(&["--cluster-copies", "1"]))
+        .find(|(_, registry, nodes)| primaries(&registry.status().0, nodes, 0).len() >= 2)
+        .expect("several nodes lead a share");
     let haypile = |words: &[&str]| succeeds(Command::new(haypile_binary()).args(words));
-    eventually("all nodes lead a share", || primaries(&registry.status().0, &nodes, 0).len() >= 2);
     let mut client = connect(nodes[0].address(), 0);
     (0..20).for_each(|key| assert_eq!(client.ask(&format!("SADD key{key} {key}")), Value::Int(1)));
     let backups: Vec<String> =

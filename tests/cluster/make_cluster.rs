@@ -1,6 +1,7 @@
 //! `make cluster`, as a newcomer uses it: what it prints is run as it stands there.
 
 use haypile_tests::harness::{Ports, haypile_binary, installed, reserve};
+use haypile_tests::nodes::eventually;
 use haypile_tests::repository;
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -84,6 +85,7 @@ fn what_it_prints_works() {
     running.end();
     assert!(!Path::new(&data).exists(), "nothing is left");
     for port in running.ports.first..running.ports.first + 3 {
-        assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "a node still runs");
+        // The kernel closes the sockets of a process's rings a little after its end.
+        eventually("no node runs", || TcpStream::connect(("127.0.0.1", port)).is_err());
     }
 }

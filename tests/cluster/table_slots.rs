@@ -341,6 +341,12 @@ fn assert_unconfirmed(waiting: &[(String, Client)]) {
     }
 }
 
+fn set_repl_timeout(cluster: &Cluster, seconds: u32) {
+    for node in &cluster.nodes {
+        assert_eq!(node.client().ask(&format!("CONFIG SET repl-timeout {seconds}")), Value::ok());
+    }
+}
+
 #[test]
 fn only_a_majority_table_waits_for_stalled_replicas() {
     let is_stalled = Arc::new(AtomicBool::new(false));
@@ -355,6 +361,8 @@ fn only_a_majority_table_waits_for_stalled_replicas() {
     assert_eq!(subscriber.ask("CONFIG SET notify-keyspace-events E$"), Value::ok());
     assert_eq!(subscriber.ask("SUBSCRIBE __keyevent@2__:incrby").items().len(), 3);
 
+    // The writes below begin only while the stalled links last.
+    set_repl_timeout(&cluster, 600);
     is_stalled.store(true, SeqCst);
     // A script that may read any table goes on as long as there is nothing unconfirmed to read.
     assert_eq!(begin(primary, 2, &["SET k v", undeclared]).1.read().expect("it is answered"), Value::Int(1));
@@ -371,6 +379,7 @@ fn only_a_majority_table_waits_for_stalled_replicas() {
         waiting.push(begin(other, ORDERS, &[&format!("SET|forwarded{number}|v")]));
         await_keys(8 + number);
     }
+    set_repl_timeout(&cluster, 3);
     waiting.push(begin(primary, ORDERS, &["GET|first"]));
     waiting.push(begin(primary, 0, &["MULTI", "SELECT 1", "GET first", "EXEC"]));
     [primary, other].into_iter().for_each(|node| use_table(node, 2));

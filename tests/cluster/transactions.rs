@@ -158,6 +158,10 @@ fn rights_hold_and_waiting_is_not_slow_at_the_other_node() {
     ok(&mut admin, "CONFIG SET slowlog-log-slower-than 900000 latency-monitor-threshold 900");
     ok(&mut admin, "SLOWLOG RESET");
     ok(&mut admin, "SET k 1");
+    // The replicas of a new cluster may take longer to connect than the WAIT below lasts.
+    let mut writer = primary.client();
+    ok(&mut writer, "SET k 2");
+    assert_eq!(writer.ask("WAIT 2 0"), Value::Int(2));
     assert_eq!(admin.ask("BRPOP nothing 1"), Value::NilArray);
     assert_eq!(admin.ask("WAIT 3 1000"), Value::Int(2));
     let slow = render(&admin.ask("SLOWLOG GET"));

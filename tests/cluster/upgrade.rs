@@ -24,6 +24,8 @@ const ANSWER_WAIT: Duration = Duration::from_secs(1);
 struct Load {
     nodes: Vec<SocketAddr>,
     avoid: AtomicUsize,
+    /// The node that each writer is connected to.
+    used: [AtomicUsize; 4],
     ended: AtomicBool,
 }
 
@@ -34,6 +36,7 @@ impl Load {
         let node = (self.avoid.load(Ordering::Relaxed) + 1 + writer % others) % self.nodes.len();
         let client = Client::connect(self.nodes[node]).expect("it runs");
         client.set_timeout(Duration::from_secs(30));
+        self.used[writer].store(node, Ordering::Relaxed);
         (node, client)
     }
 
@@ -127,6 +130,7 @@ fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
     let load = Load {
         nodes: nodes.iter().map(Server::address).collect(),
         avoid: AtomicUsize::new(0),
+        used: [0; 4].map(AtomicUsize::new),
         ended: AtomicBool::new(false),
     };
     let counts = thread::scope(|scope| {
@@ -137,6 +141,9 @@ fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
             for at in 0..nodes.len() {
                 load.avoid.store(at, Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(500));
+                eventually("the writers have gone elsewhere", || {
+                    load.used.iter().all(|node| node.load(Ordering::Relaxed) != at)
+                });
                 if nodes[at].options.binary.is_some() {
                     empty(url, &nodes[at], &nodes[(at + 1) % nodes.len()]);
                     // The others learn it within half a second.
