@@ -4,6 +4,7 @@
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -238,8 +239,7 @@ fn generation(values: &Value) -> Option<u64> {
 }
 
 /// Writes one generation after another until the server is gone; every fifth command deletes all keys.
-fn write_generations(server: &Server, begun: &AtomicU64, done: &AtomicU64) {
-    let mut client = client(server);
+fn write_generations(mut client: Client, begun: &AtomicU64, done: &AtomicU64) {
     loop {
         let now = begun.fetch_add(1, Ordering::SeqCst) + 1;
         let command = match now % 5 {
@@ -253,7 +253,8 @@ fn write_generations(server: &Server, begun: &AtomicU64, done: &AtomicU64) {
     }
 }
 
-fn read_generations(server: &Server, keys: &[Vec<u8>], stopped: &AtomicBool) {
+/// Signals `has_read` after its first read.
+fn read_generations(server: &Server, keys: &[Vec<u8>], has_read: Sender<()>, stopped: &AtomicBool) {
     let mut client = client(server);
     let mut last = 0;
     let mut count = 0;
@@ -261,6 +262,9 @@ fn read_generations(server: &Server, keys: &[Vec<u8>], stopped: &AtomicBool) {
         if let Some(now) = generation(&values) {
             assert!(now >= last, "an older state is seen again: {now} after {last}");
             last = now;
+        }
+        if count == 0 {
+            has_read.send(()).expect("the test waits for it");
         }
         count += 1;
     }
@@ -280,9 +284,14 @@ fn large_writes_are_whole_for_every_reader_and_after_every_crash() {
             let all = with_keys("MGET", ATOMIC_KEYS);
             thread::scope(|scope| {
                 let (server, begun, done, stopped) = (&server, &begun, &done, &stopped);
-                let writer = scope.spawn(move || write_generations(server, begun, done));
-                scope.spawn(move || read_generations(server, &all, stopped));
-                scope.spawn(move || read_generations(server, &few, stopped));
+                let writing = client(server);
+                let writer = scope.spawn(move || write_generations(writing, begun, done));
+                for keys in [all, few] {
+                    let (has_read, first_read) = channel();
+                    scope.spawn(move || read_generations(server, &keys, has_read, stopped));
+                    // If the reader has failed, the scope reports that once the server is killed.
+                    let _read = first_read.recv();
+                }
                 thread::sleep(Duration::from_millis(700 + 130 * round));
                 stopped.store(true, Ordering::SeqCst);
                 server.signal("KILL");

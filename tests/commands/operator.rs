@@ -30,7 +30,9 @@ fn slow_commands_are_noted_wherever_they_run() {
         let server = Server::start(Options::shards(shards));
         let mut client = server.client();
         client.ask("CLIENT SETNAME tester");
-        assert_eq!(client.ask("SLOWLOG LEN"), Value::Int(0), "nothing is slow by default");
+        let entries = client.ask("SLOWLOG GET");
+        let is_slow = |entry: &Value| entry.items()[2].int() >= Some(10_000);
+        assert!(entries.items().iter().all(is_slow), "by default, slow means 10 ms: {entries:?}");
         assert_eq!(client.ask("CONFIG SET slowlog-log-slower-than 0"), Value::ok());
         assert_eq!(client.ask("SLOWLOG RESET"), Value::ok());
         let keys: Vec<String> = (0..8_u32).map(|n| format!("{}key", n.pow(7))).collect();
@@ -105,17 +107,21 @@ fn of_slow_scripts_and_transactions_there_is_what_people_can_read() {
 fn a_command_that_waits_is_not_slow() {
     let server = Server::start(Options::shards(2));
     let (mut client, mut other) = (server.client(), server.client());
-    assert_eq!(client.ask("CONFIG SET latency-monitor-threshold 40"), Value::ok());
-    // That command waits for all cores, and may be slow on a busy machine.
-    client.must_all(&[args!["SLOWLOG", "RESET"], args!["LATENCY", "RESET"]]);
-    let waits =
-        ["BLPOP nothing 0.05", "XREAD BLOCK 50 STREAMS nothing $", "BZPOPMIN one two 0.05", "WAIT 1 50"];
-    for call in waits {
-        client.ask(call);
-    }
+    // A stall of a core does count. So the thresholds lie above such stalls, and the waits above the thresholds.
+    let thresholds = "CONFIG SET latency-monitor-threshold 2000 slowlog-log-slower-than 2000000";
+    assert_eq!(client.ask(thresholds), Value::ok());
+    assert_eq!(client.ask("SLOWLOG RESET"), Value::ok());
     let id = client.ask("CLIENT ID").int().expect("an id");
     client.send(&args!["BLPOP", "nothing", "0"]).expect("it is connected");
-    std::thread::sleep(std::time::Duration::from_millis(50));
+    eventually("it waits", || other.info("blocked_clients") == 1);
+    let waits =
+        ["BLPOP nothing 3", "XREAD BLOCK 3000 STREAMS nothing $", "BZPOPMIN one two 3", "WAIT 1 3000"];
+    std::thread::scope(|scope| {
+        for call in waits {
+            let mut waiting = server.client();
+            scope.spawn(move || assert_eq!(waiting.ask(call).error_text(), "", "{call}"));
+        }
+    });
     while other.ask(&format!("CLIENT UNBLOCK {id}")) == Value::Int(0) {}
     client.read().expect("it is unblocked");
     assert_eq!(slow(&mut client), Vec::<Vec<String>>::new());
@@ -125,7 +131,7 @@ fn a_command_that_waits_is_not_slow() {
         let line =
             text.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls={calls},usec=")));
         let micros: u64 = line.and_then(|line| line.split(',').next()?.parse().ok()).expect("it is counted");
-        assert!(micros < 40_000, "{text}");
+        assert!(micros < 2_000_000, "{text}");
     }
 }
 
@@ -292,6 +298,8 @@ fn delays_are_noted_from_the_threshold_on() {
     let began = std::time::Instant::now();
     assert_eq!(client.ask("DEBUG SLEEP 0.1"), Value::ok());
     assert!(began.elapsed() >= std::time::Duration::from_millis(100));
+    // LATENCY waits for all cores, and must not add samples of its own when one of them stalls.
+    assert_eq!(client.ask("CONFIG SET latency-monitor-threshold 600000"), Value::ok());
     let latest = client.ask("LATENCY LATEST");
     let command = latest.items().iter().find(|event| event.items()[0] == Value::bulk("command"));
     let command = command.expect("it took longer than 40 ms").items().to_vec();
@@ -484,24 +492,28 @@ fn pauses_add_up_and_who_is_paused_counts_as_blocked() {
     let server = Server::start(Options::shards(2));
     let mut control = server.client();
     let mut clients: Vec<Client> = (0..3).map(|_| server.client()).collect();
-    let begun = Instant::now();
-    for pause in ["1500 WRITE", "1 WRITE", "0 WRITE"] {
+    // This pause outlasts the test, so it cannot end while the clients are counted.
+    for pause in ["600000 WRITE", "1 WRITE", "0 WRITE"] {
         assert_eq!(control.ask(&format!("CLIENT PAUSE {pause}")), Value::ok());
     }
     for client in &mut clients {
         client.write_raw(b"SET key value\r\n").expect("it reads");
     }
-    let deadline = begun + Duration::from_millis(1400);
-    while control.info("blocked_clients") < 3 {
-        assert!(Instant::now() < deadline, "{}", info(&mut control, "clients"));
-    }
+    eventually("the three are held", || control.info("blocked_clients") == 3);
     let list = control.ask("CLIENT LIST");
     let list = String::from_utf8_lossy(list.bytes().expect("text")).into_owned();
     assert_eq!(list.matches(" flags=b ").count(), 3, "{list}");
     assert!(control.ask("GET key").is_nil(), "reads go on");
+    assert_eq!(control.ask("CLIENT UNPAUSE"), Value::ok());
     for client in &mut clients {
         assert_eq!(client.read().expect("an answer"), Value::ok());
     }
+
+    let begun = Instant::now();
+    for pause in ["1500 WRITE", "1 WRITE", "0 WRITE"] {
+        assert_eq!(control.ask(&format!("CLIENT PAUSE {pause}")), Value::ok());
+    }
+    assert_eq!(clients[0].ask("SET key value"), Value::ok());
     assert!(begun.elapsed() >= Duration::from_millis(1500), "the longest counts");
     assert_eq!(control.info("blocked_clients"), 0);
 
@@ -509,8 +521,9 @@ fn pauses_add_up_and_who_is_paused_counts_as_blocked() {
     let begun = Instant::now();
     assert_eq!(control.ask("CLIENT PAUSE 600 ALL"), Value::ok());
     assert_eq!(control.ask("CLIENT PAUSE 900 WRITE"), Value::ok());
+    let may_have_ended_before = begun.elapsed() >= Duration::from_millis(600);
     assert_eq!(clients[0].ask("GET key"), Value::bulk("value"));
-    assert!(begun.elapsed() >= Duration::from_millis(900));
+    assert!(may_have_ended_before || begun.elapsed() >= Duration::from_millis(900));
     assert_eq!(control.ask("CLIENT PAUSE 60000 ALL"), Value::ok());
     assert_eq!(control.ask("CLIENT UNPAUSE"), Value::ok());
     assert_eq!(clients[0].ask("GET key"), Value::bulk("value"));

@@ -2,7 +2,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::replicate;
+use haypile_tests::nodes::{caught_up, eventually, replicate};
 use std::collections::BTreeSet;
 
 pub fn eval(client: &mut Client, script: &str, keys: &[&str]) -> Value {
@@ -109,7 +109,11 @@ fn a_script_with_flags_is_a_write_unless_it_says_otherwise() {
         queued.must_all(&[args!["MULTI"], args!["EVAL", WRITES, "0"]]);
         match code {
             "NOREPLICAS" => assert_eq!(client.ask("CONFIG SET min-replicas-to-write 1"), Value::ok()),
-            _ => replicate(&node, &primary),
+            _ => {
+                replicate(&node, &primary);
+                // During its full sync it answers LOADING.
+                eventually("it has caught up", || caught_up(&node, &primary));
+            }
         }
         for call in [args!["EVAL", WRITES, "0"], args!["EVALSHA", sha, "0"], args!["FCALL", "writes", "0"]] {
             assert!(client.must(&call).error_text().starts_with(code), "{code}");
