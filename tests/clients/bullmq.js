@@ -20,7 +20,8 @@ function opened(it) {
 // A queue whose jobs are done by `work`, and whose events are heard.
 async function queue(name, work, options) {
   const made = opened(new Queue(name, shared));
-  const events = opened(new QueueEvents(name, shared));
+  // By default it hears only what follows its first XREAD, and it is ready before it has sent that.
+  const events = opened(new QueueEvents(name, { ...shared, lastEventId: "0-0" }));
   const worker = work && opened(new Worker(name, work, { ...shared, ...options }));
   await events.waitUntilReady();
   return { queue: made, worker, result: async (job) => (await job).waitUntilFinished(events, LIMIT_MS) };
@@ -47,7 +48,8 @@ async function jobs() {
   assert.equal(await failed.getState(), "failed");
   const begun = Date.now();
   const delayed = await all.add("delayed", 4, { delay: 300 });
-  assert.equal(await delayed.getState(), "delayed");
+  const state = await delayed.getState();
+  assert.ok(state === "delayed" || Date.now() - begun >= 300, state);
   assert.ok((await result(delayed)) === 4 && Date.now() - begun >= 300);
   assert.deepEqual((await all.getJobLogs(delayed.id)).logs, ["a line"]);
 
@@ -74,9 +76,11 @@ async function limits() {
   const times = [];
   const limiter = { max: 2, duration: 300 };
   const { queue: limited } = await queue("limited", async () => times.push(Date.now()), { limiter });
+  // The first period begins in the server, any time before the first job reaches the worker.
+  const begun = Date.now();
   await limited.addBulk([1, 2, 3, 4, 5].map((data) => ({ name: "x", data })));
   await until(() => times.length === 5);
-  assert.ok(times[4] - times[0] >= 2 * limiter.duration - 50, `${times}`);
+  assert.ok(times[4] - begun >= 2 * limiter.duration - 50, `${begun}: ${times}`);
 }
 
 async function families() {
@@ -103,8 +107,10 @@ async function main() {
   for (const one of open.reverse()) await one.close();
 }
 
-if (process.argv[4] === "hang") new Worker("stalled", () => sleep(LIMIT_MS), { ...shared, lockDuration: 500 });
-else {
+if (process.argv[4] === "hang") {
+  // If it looked for stalled jobs, no other worker would do so for the next 30 seconds.
+  new Worker("stalled", () => sleep(LIMIT_MS), { ...shared, lockDuration: 500, skipStalledCheck: true });
+} else {
   main().catch((error) => {
     console.error(error);
     process.exit(1);

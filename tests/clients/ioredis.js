@@ -54,8 +54,8 @@ async function subscribers(make) {
   assert.equal(await pub.publish("news", "one"), 2);
   // A connection that was lost subscribes again.
   const id = (await pub.client("LIST")).match(/id=(\d+) .*sub=2 psub=1/)[1];
-  await pub.client("KILL", "ID", id);
-  await once(sub, "ready");
+  // It may be back before all cores have answered CLIENT KILL.
+  await Promise.all([once(sub, "ready"), pub.client("KILL", "ID", id)]);
   while ((await pub.pubsub("NUMSUB", "news"))[1] !== 1 || (await pub.pubsub("NUMPAT")) !== 1) await turn();
   await pub.publish("news", "two");
   while (got.length < 4) await turn();
@@ -98,7 +98,10 @@ async function others(make) {
   const together = [redis.set("a", 1), redis.get("a"), redis.mget("a", "b")];
   assert.deepEqual(await Promise.all(together), ["OK", "1", ["1", null]]);
   assert.equal(await redis.client("GETNAME"), "mine");
-  const monitor = await make().monitor();
+  // The monitor gets a connection of its own, and must not see the handshake of this one.
+  const idle = make();
+  await idle.ping();
+  const monitor = await idle.monitor();
   const seen = once(monitor, "monitor");
   await redis.set("watched", "x");
   assert.deepEqual((await seen)[1], ["set", "watched", "x"]);

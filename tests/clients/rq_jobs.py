@@ -77,8 +77,10 @@ def main() -> None:
         failed.requeue()
         assert ends(failed, "finished").return_value() == 2
         retried = high.enqueue("rq_jobs.flaky", "retried", 2, retry=Retry(max=3, interval=[0, 1]))
+        # RQ rounds the time down to a whole second, so the job may be due at once.
+        due = int(time.time()) + 1
         later = low.enqueue_in(timedelta(seconds=1), "rq_jobs.add", 1, 1)
-        assert later.id in ScheduledJobRegistry(queue=low)
+        assert later.id in ScheduledJobRegistry(queue=low) or time.time() >= due
         assert ends(later, "finished").return_value() == 2
         assert ends(retried, "finished").return_value() == 3
 

@@ -40,8 +40,9 @@ assert listener.get_message(timeout=10)["data"] == b"today"
 threading.Timer(0.2, lambda: connect().rpush("queue", "job")).start()
 assert r.blpop("queue", timeout=10) == (b"queue", b"job")
 
-# Each of these uses one key alone, so half of them move to another core.
-for i in range(8):
+# Each of these uses a key of one core and then a key of the other, so it moves wherever it has arrived.
+for i in range(4):
     client = redis.Redis(connection_pool=connect().connection_pool, single_connection_client=True)
-    for n in range(1, 600):
-        assert client.incr(f"counter:{i}") == n
+    for key in (f"counter:{i}", f"sum:{i}"):
+        for n in range(1, 600):
+            assert client.incr(key) == n

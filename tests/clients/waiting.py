@@ -22,7 +22,7 @@ r = client()
 class Waiter(threading.Thread):
     """Runs a command on a connection of its own and keeps what it answers."""
 
-    def __init__(self, *command):
+    def __init__(self, *command, times_out=False):
         super().__init__(daemon=True)
         self.command, self.reply = command, None
         self.own = client()
@@ -30,11 +30,15 @@ class Waiter(threading.Thread):
         self.start()
         deadline = time.time() + 10
         while r.info("clients")["blocked_clients"] == 0 or not self.waits():
+            if times_out and not self.is_alive():
+                break
             assert time.time() < deadline, f"{command} does not wait"
             time.sleep(0.01)
 
     def waits(self):
-        return any(int(c["id"]) == self.id and c["cmd"] == self.command[0].lower() for c in r.client_list())
+        """The command is listed as soon as it has begun, but has its place in the queue only once it is blocked."""
+        own = [c for c in r.client_list() if int(c["id"]) == self.id]
+        return any(c["cmd"] == self.command[0].lower() and "b" in c["flags"] for c in own)
 
     def run(self):
         try:
@@ -101,7 +105,6 @@ assert r.lrange("many:c", 0, -1) == [b"1"]
 waiters = []
 for _ in range(3):
     waiters.append(Waiter("BLPOP", "fair", 0))
-    time.sleep(0.05)
 r.rpush("fair", "1", "2", "3")
 assert [list(w.answer())[1] for w in waiters] == [b"1", b"2", b"3"], [w.reply for w in waiters]
 
@@ -123,7 +126,6 @@ r.xgroup_create("stream", "other", "$")
 consumers = []
 for group in ("group", "group", "other", "group"):
     consumers.append(Waiter("XREADGROUP", "GROUP", group, "me", "COUNT", 1, "BLOCK", 0, "STREAMS", "stream", ">"))
-    time.sleep(0.05)
 with r.pipeline() as entries:
     for at in range(3):
         entries.xadd("stream", {"f": at})
@@ -180,7 +182,7 @@ assert isinstance(waiter.answer(), redis.ResponseError) and "UNBLOCKED" in str(w
 assert r.client_unblock(waiter.id) == 0
 
 # A key of another type wakes and is an error only where Redis has one: SET does not wake.
-waiter = Waiter("BLPOP", "typed", 0.5)
+waiter = Waiter("BLPOP", "typed", 0.5, times_out=True)
 r.set("typed", "v")
 assert waiter.answer() is None, waiter.reply
 
