@@ -182,7 +182,9 @@ impl Turn {
         // The store's runtime calls this, and the registry needs one of its own.
         let stuck = move |why| thread::scope(|scope| drop(scope.spawn(|| own.report(Err(why)))));
         let repository = Repository::open(&location, manifest == 0, stuck)?;
-        if manifest > 0 && repository.manifests()?.is_empty() {
+        if manifest == 0 {
+            repository.claim(cutter.cluster(), kind)?;
+        } else if repository.manifests()?.is_empty() {
             return Err(format!(
                 "{location} lacks what the cluster has written there. All nodes must see the same directory. If it is gone, choose a new location"
             ));

@@ -47,6 +47,7 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
     let seeds = servers.iter().map(ToString::to_string).collect();
     let mut cutter = Cutter::new(login_like(servers[0].clone()), Kind::Backups, seeds)?;
     let (repository, lock) = (Repository::open(&target, true, print_stuck)?, await_lock(&registry)?);
+    repository.claim(cutter.cluster(), Kind::Backups)?;
     let mut writing = Writing::open(&repository, (&lock, Kind::Backups), &mut cutter, print_stuck)?;
     if full {
         writing.manifest.tables.clear();

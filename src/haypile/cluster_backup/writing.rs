@@ -51,7 +51,7 @@ impl<'r> Writing<'r> {
         cutter: &mut Cutter,
         warn: fn(String),
     ) -> Result<Writing<'r>, String> {
-        repository.claim(cutter.cluster(), kind)?;
+        repository.check_owner(cutter.cluster(), kind)?;
         let number = repository.manifests()?.pop().unwrap_or(0);
         let mut manifest = if number == 0 { Manifest::default() } else { repository.manifest(number)? };
         if number == 0 {
