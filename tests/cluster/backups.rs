@@ -219,7 +219,6 @@ fn a_backup_stores_only_what_has_changed_and_removes_only_what_no_other_needs() 
         );
     }
     node.restart();
-    // A node answers before it has taken up its roles, and refuses a backup until then.
     cluster.await_served();
     backup(&cluster, &format!("{place} --keep 2"));
     assert!(stored_bytes(dir.path()) < full_bytes + (20 << 10), "{:?}", pieces(dir.path()));

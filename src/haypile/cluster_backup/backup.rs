@@ -4,7 +4,7 @@ use super::cut::{Cutter, RETRY_AFTER};
 use super::nodes::{Failure, login_like};
 use super::repository::{Repository, print_stuck};
 use super::writing::Writing;
-use dial::access::Access;
+use dial::access::{Access, Server};
 use haypile_base::limits::cluster_backup::{IDLE_MAX, STALL_MAX};
 use haypile_base::util::progress::{Progress, size};
 use haypile_cluster::backups::{Job, Kind, Lock, Status};
@@ -17,6 +17,8 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
+/// What a node answers until it has taken up its roles.
+const STARTING: &str = "it has not joined its cluster yet";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -44,8 +46,7 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
     let Some(cluster) = cluster.filter(|_| !list) else { return show(&Repository::existing(&target)?) };
     let of = ClusterArgs::new(cluster, access, etcd);
     let (registry, servers) = (of.open()?, of.servers()?);
-    let seeds = servers.iter().map(ToString::to_string).collect();
-    let mut cutter = Cutter::new(login_like(servers[0].clone()), Kind::Backups, seeds)?;
+    let mut cutter = await_start(&servers)?;
     let (repository, lock) = (Repository::open(&target, true, print_stuck)?, await_lock(&registry)?);
     repository.claim(cutter.cluster(), Kind::Backups)?;
     let mut writing = Writing::open(&repository, (&lock, Kind::Backups), &mut cutter, print_stuck)?;
@@ -73,6 +74,18 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
         eprintln!("haypile: `cluster status` will not show this backup: {why}");
     }
     keep_newest(&mut writing, keep.unwrap_or(0)).map(|()| ExitCode::SUCCESS)
+}
+
+/// Other refusals, such as that of a password, do not pass by themselves.
+fn await_start(servers: &[Server]) -> Result<Cutter, String> {
+    let began = Instant::now();
+    loop {
+        let seeds = servers.iter().map(ToString::to_string).collect();
+        match Cutter::new(login_like(servers[0].clone()), Kind::Backups, seeds) {
+            Err(why) if why.contains(STARTING) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
+            cutter => return cutter,
+        }
+    }
 }
 
 /// The lock of a backup that was killed ends by itself.
