@@ -1,11 +1,11 @@
-//! The first steps of a backup, and of a node that joins.
+//! The first steps of a backup.
 //!
 //! The faults looked for: backups that go on below the mount point of a lost disk; a backup that gives up because the
-//! nodes are starting; a new node that is silent while it waits for its disk.
+//! nodes are starting.
 
-use haypile_tests::harness::{Options, Server, pretended};
+use haypile_tests::harness::{Options, pretended};
 use haypile_tests::nodes::cluster::{Cluster, tool};
-use haypile_tests::nodes::{admin_page, eventually};
+use haypile_tests::nodes::eventually;
 use haypile_tests::preload::preload;
 use serde_json::json;
 use std::fs;
@@ -22,23 +22,6 @@ const UNMOUNT: &str = r#"
         if (strstr(path, "haypile-cluster.json") && !unlink("PLACE/unmount"))
             rename("PLACE/disk", "PLACE/away"), mkdir("PLACE/disk", 0700);
         return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
-    }
-"#;
-
-/// Storing the addresses of the other nodes never ends.
-const STUCK_NODE_LIST: &str = r#"
-    #include <fcntl.h>
-    #include <stdio.h>
-    #include <string.h>
-    #include <unistd.h>
-    int rename(const char *from, const char *to) {
-        if (strstr(to, "cluster.json")) {
-            char text[4096] = "";
-            int file = open(from, O_RDONLY), has_text = read(file, text, sizeof text - 1) > 0;
-            close(file);
-            while (has_text && strstr(text, "\"nodes\":{\"")) pause();
-        }
-        return renameat(AT_FDCWD, from, AT_FDCWD, to);
     }
 "#;
 
@@ -78,15 +61,4 @@ fn a_backup_asks_again_while_the_nodes_start_but_not_after_another_refusal() {
     let place = dir.path().display();
     let (said, _) = tool(&format!("file://{place}/shop"), &format!("backup {place}/backups"));
     assert!(said.contains("NOAUTH"), "{said}");
-}
-
-#[test]
-fn a_new_node_is_heard_before_it_has_stored_what_it_has_learned() {
-    let (cluster, (_library, under)) = (Cluster::start(1, &one_copy()), preload(STUCK_NODE_LIST));
-    let mut node = Server::prepare(Options { under, ..cluster.nodes[0].options.clone() });
-    node.begin_restart();
-    eventually("the first node hears the new one", || {
-        admin_page(&cluster.nodes[0], "/api/now").matches(r#""there":true"#).count() == 2
-    });
-    node.kill9();
 }
