@@ -112,13 +112,14 @@ fn a_saved_file_has_the_payloads_that_dump_answers() {
                 client.ask(&format!("SELECT {}", key.db));
                 db = Some(key.db);
             }
+            // In this order, a key that expires between the two commands has no payload.
+            let expires = client.must(&args!["PEXPIRETIME", key.name]).int().unwrap();
             let dumped = client.must(&args!["DUMP", key.name]);
             let Some(dumped) = dumped.bytes() else {
                 assert!(key.name.starts_with(b"embedded:"), "only those have expired");
                 continue;
             };
             assert!(dumped == key.payload.pieces().concat(), "{}", key.name.escape_ascii());
-            let expires = client.must(&args!["PEXPIRETIME", key.name]).int().unwrap();
             assert_eq!(key.expire_ms.map_or(-1, |ms| ms as i64), expires);
             count += 1;
         }

@@ -110,6 +110,10 @@ fn what_the_warm_up_costs_is_not_counted() {
         let figure = |value: &Json| value.as_f64().expect("it is a number");
         let (operations, seconds) =
             (figure(&turn["outcome"]["operations"]), figure(&turn["outcome"]["seconds"]));
+        // A stall may outlast the turn, which then has no cost per operation.
+        if operations < 1.0 {
+            continue;
+        }
         // Client and server use one thread each, and /proc counts CPU time in hundredths of a second.
         for cpu_us in [&turn["outcome"]["client_cpu_us"], &turn["server_cpu_us"]] {
             assert!(figure(cpu_us) * operations / 1e6 < seconds + 0.05, "{turn}");
@@ -218,7 +222,8 @@ fn scenarios_run_by_name_and_by_their_links() {
     let binary = haypile_binary();
     let words = ["fast-path", "--haypile", binary.to_str().expect("it is text"), "write-batch"];
     let mut compared = script("run.py", &words);
-    compared.args(["-t", "incr", "-n", "20000", "-P", "16", "--rounds", "1"]);
+    // The scenario divides by CPU time, which /proc may count as none if it is less than 20 ms.
+    compared.args(["-t", "incr", "-n", "200000", "-P", "16", "--rounds", "1"]);
     assert!(text(run(compared)).contains("us with it"));
 }
 

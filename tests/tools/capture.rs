@@ -113,6 +113,19 @@ impl Capture {
         });
         lines
     }
+
+    /// Waits for all that the server has written. Lines of different shards come in any order, so each gets a last key.
+    fn await_all(&self, server: &Server) -> Vec<Json> {
+        eventually("no slot is being copied", || self.said().contains("haypile: following"));
+        let (mut client, count) = (server.client(), self.lines().len());
+        let keys = Vec::from_iter((10..50).map(|n| format!("last {count}: {n}")));
+        keys.iter().for_each(|key| assert_eq!(client.must(&args!["SET", key, "v"]), Value::ok()));
+        eventually("the last keys are printed", || {
+            let text = fs::read_to_string(self.lines_path()).expect("it was started");
+            text.ends_with('\n') && keys.iter().all(|key| text.contains(key))
+        });
+        self.lines()
+    }
 }
 
 impl Drop for Capture {
@@ -293,9 +306,7 @@ fn strings(server: &Server) -> Strings {
 }
 
 fn assert_replays(capture: &Capture, server: &Server) -> Replay {
-    let last = format!("the last after {}", capture.lines().len());
-    server.client().must(&args!["SET", &last, "v"]);
-    let replay = Replay::new(&capture.await_key(&last));
+    let replay = Replay::new(&capture.await_all(server));
     let (have, want) = (replay.strings(), strings(server));
     let differs = want.iter().find(|(key, value)| have.get(key) != Some(value));
     assert!(differs.is_none(), "differs at {:?}", differs.map(|(key, _)| key));
@@ -398,8 +409,7 @@ fn every_kind_of_operation_is_printed_in_the_form_of_a_directorys_records() {
     eventually("it expires", || client.info("expired_keys") == 1);
     client.ask("SWAPDB 0 1");
     client.ask("FLUSHALL");
-    client.ask("SET end 1");
-    let live = capture.await_key("end");
+    let live = capture.await_all(&server);
     let ops: BTreeSet<&str> =
         live.iter().flat_map(operations).map(|operation| operation["op"].as_str().expect("a name")).collect();
     let all = ["delete", "delete_element", "flush", "put", "put_element", "swap_tables"];
@@ -520,6 +530,7 @@ fn it_counts_as_no_replica() {
     let caught_up = format!("state=online,offset={offset},lag=");
     eventually("it acknowledges", || info_text(&server).contains(&caught_up));
     assert_eq!(client.ask("WAIT 1 100"), Value::Int(0));
+    client.wait_until_durable();
     assert_eq!(client.ask("WAITAOF 1 1 2000"), Value::Array(vec![Value::Int(1), Value::Int(0)]));
     assert_eq!(info(&server, "connected_slaves"), "0");
     assert!(client.ask("ROLE").items()[2].items().is_empty());
@@ -531,6 +542,12 @@ fn it_counts_as_no_replica() {
     assert!(client.ask("SET b 1").error_text().starts_with("NOREPLICAS"));
     drop(capture);
     eventually("it is gone", || !info_text(&server).contains("capture0:"));
+}
+
+fn segments(server: &Server) -> BTreeSet<PathBuf> {
+    let log = fs::read_dir(server.data_dir().join("shard-000/log")).expect("it is there");
+    let paths = log.map(|entry| entry.expect("listed").path());
+    paths.filter(|path| path.extension().is_some_and(|ending| ending == "log")).collect()
 }
 
 #[test]
@@ -559,11 +576,7 @@ fn what_the_log_has_no_more_is_told_and_passed_over_or_copied_as_asked() {
         server.restart();
         client = server.client();
     }
-    eventually("old segments go", || {
-        let log = fs::read_dir(server.data_dir().join("shard-000/log")).expect("it is there");
-        let names = log.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned());
-        names.filter(|name| name.ends_with(".log")).count() <= 4
-    });
+    eventually("old segments go", || segments(&server).len() <= 4);
     // One capture begins now, and one was there before.
     let mut late = Capture::of(&server, &[]);
     for capture in [&mut late, &mut early] {
@@ -622,7 +635,7 @@ fn a_node_that_is_promoted_goes_on_where_the_old_one_was() {
     for n in 0..100 {
         first.client().must(&args!["SET", format!("k{n}"), "v"]);
     }
-    capture.await_key("k99");
+    capture.await_all(&first);
     eventually("it follows", || nodes::caught_up(&second, &first));
     capture.terminate();
     first.kill9();
@@ -652,6 +665,7 @@ fn a_sorted_set_is_printed_alike_with_pages_and_without() {
         }
         let records = capture.await_key("end");
         drop(capture);
+        let first = segments(&server).pop_first().expect("the records are in one");
         // The log is retired beyond these records.
         for _ in 0..2 {
             (0..100).for_each(|_| drop(client.must(&args!["SET", "end", vec![b'x'; 60_000]])));
@@ -659,6 +673,7 @@ fn a_sorted_set_is_printed_alike_with_pages_and_without() {
             server.restart();
             client = server.client();
         }
+        eventually("the first segment goes", || !first.exists());
         let mut copy = Capture::started(&server, &["--snapshot"]);
         eventually("all is copied", || copy.lines().iter().filter(|line| line["copy"] == "end").count() >= 3);
         copy.terminate();

@@ -193,7 +193,10 @@ fn a_log_whose_newest_segment_is_lost_is_damaged_until_a_start_has_gone_on_behin
 /// A stopped server whose last write is damaged in the log.
 fn torn() -> Server {
     let mut server = Server::start(Options::shards(1));
-    write(&server, 0..KEYS);
+    write(&server, 0..KEYS - 1);
+    // If that flush began late, it would put the last write into files.
+    server.client().wait_for_first_flush();
+    write(&server, KEYS - 1..KEYS);
     server.kill9();
     let newest = files(&server, 0, "log", ".log").pop().expect("a segment");
     flip(&newest, place_of(&newest, &format!("value-number-{:06}-end", KEYS - 1)), 1);

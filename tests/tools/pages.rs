@@ -18,7 +18,7 @@ const SESSION: &str = include_str!("pages/session.sh");
 /// Blocks that contain no commands.
 const DATA: [&str; 4] = ["json", "text", "toml", "yaml"];
 /// Ports in the pages. The session has a free one for each.
-const PORTS: [&str; 9] = ["9221", "9222", "9223", "9224", "9225", "6379", "6380", "2379", "2380"];
+const PORTS: [&str; 10] = ["9221", "9222", "9223", "9224", "9225", "9231", "6379", "6380", "2379", "2380"];
 /// How long a page may take, seconds.
 const LIMIT: &str = "200";
 
