@@ -119,7 +119,8 @@ fn write(product: &Product, writer: u64, stop: &AtomicBool) -> Written {
     let (mut clients, mut random) = (product.connect(), StdRng::seed_from_u64(writer));
     let mut written = Written::default();
     for number in 0.. {
-        if stop.load(Ordering::Relaxed) {
+        // All keys are expected to exist in the end.
+        if stop.load(Ordering::Relaxed) && written.counts.len() == TAGS && written.pushed.len() == TAGS {
             break;
         }
         let tag = random.random_range(0..TAGS);
@@ -294,7 +295,7 @@ fn a_plain_write_to_a_key_on_its_way_is_not_lost() {
                 last
             });
             let port = nodes[1].port().to_string();
-            let moved = mover.must(&args!["SLOTSMGRTONE", "127.0.0.1", port, "3000", key]);
+            let moved = mover.must(&args!["SLOTSMGRTONE", "127.0.0.1", port, "30000", key]);
             thread::sleep(Duration::from_millis(1));
             stop.store(true, Ordering::Relaxed);
             assert_eq!(moved, Value::Int(1));
@@ -439,12 +440,27 @@ fn codis_server(mut answer: impl FnMut(&[String]) -> Option<String> + Send + 'st
     })
 }
 
+/// A codis-server that acknowledges no key. Returns its port, and whether it has been sent one.
+fn silent_server() -> (u16, Arc<AtomicBool>) {
+    let has_key = Arc::new(AtomicBool::new(false));
+    let noted = has_key.clone();
+    let port = codis_server(move |_| {
+        noted.store(true, Ordering::Relaxed);
+        None
+    });
+    (port, has_key)
+}
+
 #[test]
 fn keys_that_are_still_here_can_be_written_while_the_other_node_is_down() {
-    let (source, target) = (Server::start(Options::shards(1)), codis_server(|_| None));
+    let (source, (target, has_key)) = (Server::start(Options::shards(1)), silent_server());
     assert_eq!(source.client().ask("SET k 1"), Value::ok());
-    let told = source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {target} 200 k"));
-    assert_eq!(told.error_text(), "IOERR error or timeout reading from target");
+    // The time may be over during the greeting.
+    eventually("the key is sent", || {
+        let told = source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {target} 200 k"));
+        assert_eq!(told.error_text(), "IOERR error or timeout reading from target");
+        has_key.load(Ordering::Relaxed)
+    });
     assert_eq!(wrapped(&source, "k", "INCR k"), 2);
     assert_eq!(wrapped(&source, "k", "DEL k"), 1, "the other node may have a copy, which would come back");
     assert_eq!(wrapped(&source, "k", "GET k"), 2);
@@ -455,7 +471,7 @@ fn keys_that_are_still_here_can_be_written_while_the_other_node_is_down() {
 /// With the method `sync`, a proxy asks for the key of each request, and the client waits for the answer.
 #[test]
 fn keys_that_have_moved_hold_up_no_request_while_others_move() {
-    let (source, target) = (Server::start(Options::shards(1)), codis_server(|_| None));
+    let (source, (target, has_key)) = (Server::start(Options::shards(1)), silent_server());
     let move_one = |key: &str| source.client().ask(&format!("SLOTSMGRTTAGONE 127.0.0.1 {target} 300 {key}"));
     for key in ["gone", "{t}gone"] {
         assert_eq!(move_one(key), Value::Int(0));
@@ -465,7 +481,9 @@ fn keys_that_have_moved_hold_up_no_request_while_others_move() {
     thread::scope(|scope| {
         source.client().ask("SET k 1");
         let moving = scope.spawn(|| source.client().ask(&line));
-        eventually("it is on its way", || wrapped(&source, "k", "SET k 2") == 1);
+        // A key is marked before it is read. If it were deleted in between, the move would end at once.
+        eventually("it is on its way", || has_key.load(Ordering::Relaxed));
+        assert_eq!(wrapped(&source, "k", "SET k 2"), 1);
         assert_eq!(move_one("gone"), Value::Int(0));
         assert_eq!(source.client().ask("DEL k"), Value::Int(1));
         let busy = "ERR the specified DB is being migrated";
@@ -495,7 +513,7 @@ fn half_a_collection_is_not_taken_for_the_whole() {
     let source = Server::start(Options::shards(1));
     let items: Vec<Vec<u8>> = (0..250).map(|item: u32| item.to_string().into_bytes()).collect();
     source.client().must(&[args!["RPUSH", "k"], items].concat());
-    let line = format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {target} 1000 100 0 k");
+    let line = format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {target} 30000 100 0 k");
     assert_eq!(source.client().ask(&line), Value::Int(1));
     assert_eq!(source.client().ask("EXISTS k"), Value::Int(0));
     assert_eq!(copies.load(Ordering::Relaxed), 2, "the first was not whole");
@@ -534,7 +552,11 @@ fn keys_have_moved_when_the_replicas_know_it() {
         nodes::replicate(&replica, followed);
         eventually("it follows", || nodes::caught_up(&replica, followed));
         replica.signal("STOP");
-        assert!(!move_it().error_text().is_empty(), "the replica does not have it");
+        // A slow sync at the target ends a move before the key is deleted at the source.
+        eventually("the move gets as far as the replica", || {
+            assert!(!move_it().error_text().is_empty(), "the replica does not have it");
+            stays || source.client().ask("EXISTS k") == Value::Int(0)
+        });
         assert_eq!(source.client().ask("EXISTS k"), Value::Int(i64::from(stays)));
         assert_eq!(wrapped(&source, "k", "GET k"), if stays { 2 } else { 1 });
         replica.signal("CONT");

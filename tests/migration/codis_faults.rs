@@ -64,9 +64,11 @@ fn a_node_that_refuses_closes_or_lies_costs_no_key() {
         ),
     ] {
         let port = target(answer);
+        // A late answer would count as silence.
+        let timeout_ms = if answer == Answer::IsSilent { 300 } else { 30_000 };
         for (line, error) in [
-            (format!("SLOTSMGRTONE 127.0.0.1 {port} 300 k"), error),
-            (format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {port} 300 200 0 k"), of_async),
+            (format!("SLOTSMGRTONE 127.0.0.1 {port} {timeout_ms} k"), error),
+            (format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {port} {timeout_ms} 200 0 k"), of_async),
         ] {
             items += 1;
             let pushed = wrapped(&mut client, "k", &args!["RPUSH", "k", "x"]);
@@ -290,6 +292,19 @@ fn haypile(mut answer: impl FnMut(&[String]) -> String + Send + 'static) -> (u16
     (port, heard)
 }
 
+/// Begins a move to a silent `haypile`, and cancels it when that has heard of so many keys in all. A timeout could end
+/// the move during the greeting, before any key is sent.
+fn give_up(source: &Server, line: &str, heard: &Mutex<Vec<String>>, keys: usize) {
+    let mut asking = source.client();
+    asking.write_raw(format!("{line}\r\n").as_bytes()).expect("it is connected");
+    eventually("the keys are sent", || {
+        let heard = heard.lock().expect("nobody panics with it");
+        heard.iter().filter(|line| line.starts_with("SLOTSRESTORE-ASYNC object")).count() >= keys
+    });
+    assert_eq!(source.client().ask("SLOTSMGRT-ASYNC-CANCEL"), Value::Int(1));
+    assert_eq!(asking.read().expect("it is answered").error_text(), "ERR interrupted: canceled");
+}
+
 /// The kernel goes on sending what a connection has that was only closed.
 #[test]
 fn a_connection_that_is_given_up_is_aborted() {
@@ -308,10 +323,8 @@ fn a_connection_that_is_given_up_is_aborted() {
 fn a_connection_that_is_given_up_is_ended_there_before_keys_are_sent_again() {
     let (source, (port, heard)) = (Server::start(Options::shards(1)), haypile(|_| String::new()));
     source.client().ask("SET k v");
-    for _ in 0..2 {
-        assert!(
-            !source.client().ask(&format!("SLOTSMGRTONE 127.0.0.1 {port} 500 k")).error_text().is_empty()
-        );
+    for sent in 1..=2 {
+        give_up(&source, &format!("SLOTSMGRTONE 127.0.0.1 {port} 30000 k"), &heard, sent);
     }
     let mut heard = heard.lock().expect("nobody panics with it").clone();
     heard.retain(|line| line.contains("KILL") || line.contains("delete"));
@@ -356,13 +369,12 @@ fn a_large_collection_that_ends_on_its_way_does_not_stay_there() {
 
 #[test]
 fn a_key_that_may_have_a_copy_is_not_made_to_end_earlier() {
-    let (source, port) = (Server::start(Options::shards(1)), target(Answer::IsSilent));
+    let (source, (port, heard)) = (Server::start(Options::shards(1)), haypile(|_| String::new()));
     let mut client = source.client();
     for line in ["SET k v", "SET ends v EX 1000", "HSET h f v"] {
         client.ask(line);
     }
-    let told = client.ask(&format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {port} 500 200 0 k ends h"));
-    assert_eq!(told.error_text(), "ERR interrupted: migration timeout");
+    give_up(&source, &format!("SLOTSMGRTONE-ASYNC 127.0.0.1 {port} 30000 200 0 k ends h"), &heard, 3);
     for (key, line, code) in [
         ("k", "PEXPIRE k 100", 1),
         ("k", "SET k w PX 100", 1),
@@ -407,9 +419,9 @@ fn copies_go_with_their_keys(elsewhere: bool) {
         if messages > 4 { ACKNOWLEDGED.into() } else { String::new() }
     });
     let mut client = source.client();
-    let line = |port: u16| format!("SLOTSMGRTTAGSLOT-ASYNC 127.0.0.1 {port} 1000 200 0 {} 50", slot_of("t"));
+    let line = |port: u16| format!("SLOTSMGRTTAGSLOT-ASYNC 127.0.0.1 {port} 30000 200 0 {} 50", slot_of("t"));
     client.ask("MSET {t}a 1 {t}b 2");
-    assert_eq!(client.ask(&line(first.0)).error_text(), "ERR interrupted: migration timeout");
+    give_up(&source, &line(first.0), &first.1, 2);
     assert_eq!(client.ask("DEL {t}a {t}b"), Value::Int(2));
     let (port, heard) = if elsewhere { haypile(|_| ACKNOWLEDGED.into()) } else { first };
     heard.lock().expect("nobody panics with it").clear();

@@ -78,6 +78,8 @@ fn collections_larger_than_any_value_are_copied_once_whatever_happens_to_the_lin
     fill_with_large_collections(&primary);
     let replica = Server::start(Options::shards(2).memory_budget("64MiB"));
     let (mut redis, mut client) = (primary.client(), replica.client());
+    // Microseconds after each key. The node spools a copy, so it could have all of it before the link is cut.
+    assert_eq!(redis.ask("CONFIG SET rdb-key-save-delay 2000000"), Value::ok());
     assert_eq!(client.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), Value::ok());
     let deadline = Instant::now() + WAIT;
     let until = |is_so: &mut dyn FnMut() -> bool| {
@@ -89,6 +91,7 @@ fn collections_larger_than_any_value_are_copied_once_whatever_happens_to_the_lin
     let begun = ["LLEN list", "SCARD set", "ZCARD zset", "HLEN hash", "XLEN stream"]
         .map(|ask| ask.replace(' ', " large:"));
     until(&mut || begun.iter().any(|ask| client.ask(ask).int().is_some_and(|len| len > 0)));
+    assert_eq!(redis.ask("CONFIG SET rdb-key-save-delay 0"), Value::ok());
     assert_eq!(redis.ask("CLIENT KILL TYPE replica"), Value::Int(1));
     until(&mut || link_is_up(&replica));
     assert_eq!(redis.info("sync_full"), 2, "it was copied before the link was cut");

@@ -3,7 +3,7 @@
 use haypile_tests::harness::haypile_binary;
 use haypile_tests::nodes::eventually;
 use std::fs;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::process::{Child, Command, Stdio};
 use tempfile::NamedTempFile;
 
@@ -39,7 +39,10 @@ impl Program {
 
     pub fn types(&mut self, line: &str) {
         let input = self.child.stdin.as_mut().expect("piped");
-        writeln!(input, "{line}").expect("it reads");
+        // A program that is expected to fail may have done so already. What it has said is checked next.
+        if let Err(error) = writeln!(input, "{line}") {
+            assert_eq!(error.kind(), ErrorKind::BrokenPipe);
+        }
     }
 
     pub fn kill9(mut self) {

@@ -396,13 +396,15 @@ fn what_is_written_during_a_slow_copy_is_kept_for_the_redis() {
     (0..800).step_by(100).for_each(&mut write);
     catch_up(&node);
     (0..800).step_by(100).for_each(&mut write);
-    let logs =
-        (0..2).flat_map(|shard| std::fs::read_dir(node.data_dir().join(format!("shard-{shard:03}/log"))));
-    let files = logs.flatten().filter(|file| {
-        file.as_ref().expect("it can be read").file_name().to_string_lossy().ends_with(".log")
+    // The last writes stay in the log until they are flushed, and sent to the Redis.
+    eventually("fewer than 60 files of log are left", || {
+        let logs =
+            (0..2).flat_map(|shard| std::fs::read_dir(node.data_dir().join(format!("shard-{shard:03}/log"))));
+        let files = logs.flatten().filter(|file| {
+            file.as_ref().expect("it can be read").file_name().to_string_lossy().ends_with(".log")
+        });
+        files.count() < 60
     });
-    let files = files.count();
-    assert!(files < 60, "{files} files of log");
 }
 
 /// A node that has slots of its own beside those that it follows.

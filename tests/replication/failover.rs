@@ -5,7 +5,7 @@ use haypile_tests::nodes::{assert_same, caught_up, eventually, info, is_up, repl
 use haypile_tests::{args, nodes};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{scope, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const READONLY: &str = "READONLY You can't write against a read only replica.";
 
@@ -161,7 +161,8 @@ fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
     replica.signal("STOP");
     let mut client = primary.client();
     client.must(&args!["SET", "unseen", "by the replica"]);
-    assert_eq!(client.ask("FAILOVER TIMEOUT 3000"), Value::ok());
+    // The first one has no timeout, so it lasts for as long as it is looked at.
+    assert_eq!(client.ask("FAILOVER"), Value::ok());
     assert_eq!(failover_state(&primary), "waiting-for-sync");
     let mut writer = primary.client();
     writer.send(&args!["INCR", "paused"]).expect("it is connected");
@@ -171,7 +172,12 @@ fn a_failover_that_takes_too_long_is_rolled_back_and_who_waited_goes_on() {
     assert_eq!(client.ask("GET paused"), Value::NilBulk, "reads go on");
     assert_eq!(client.ask("CLIENT UNPAUSE"), Value::ok());
     assert_eq!(client.ask("GET paused"), Value::NilBulk, "that ends another pause");
-    assert_eq!(writer.read().expect("it is answered"), Value::Int(1), "it waited and was not refused");
+    assert_eq!(client.ask("FAILOVER ABORT"), Value::ok());
+    assert_eq!(writer.read().expect("it is answered"), Value::Int(1));
+    let began = Instant::now();
+    let replies = writer.must_all(&[args!["FAILOVER", "TIMEOUT", "3000"], args!["INCR", "paused"]]);
+    assert_eq!(replies, [Value::ok(), Value::Int(2)], "the write was not refused");
+    assert!(began.elapsed() > Duration::from_millis(2_900), "the write waited for the timeout");
     assert_eq!((failover_state(&primary), info(&primary, "role")), ("no-failover".into(), "master".into()));
     replica.signal("CONT");
     assert_same(&replica, &primary);
@@ -214,10 +220,12 @@ fn a_failover_is_aborted_by_word_and_keys_end_only_after_it() {
     let (primary, replica) = pair(1, 1);
     replica.signal("STOP");
     let mut client = primary.client();
-    client.must(&args!["SET", "short", "lived", "PX", "2000"]);
     let mut waiting = primary.client();
     waiting.send(&args!["BLPOP", "list", "0"]).expect("it is connected");
-    assert_eq!(client.ask("FAILOVER"), Value::ok());
+    eventually("it waits", || client.info("blocked_clients") == 1);
+    // In one write, so that the key does not expire between two round trips.
+    let replies = client.must_all(&[args!["SET", "short", "lived", "PX", "2000"], args!["FAILOVER"]]);
+    assert_eq!(replies, [Value::ok(), Value::ok()]);
     let mut pushing = primary.client();
     pushing.send(&args!["RPUSH", "list", "a"]).expect("it is connected");
     sleep(Duration::from_millis(2400));

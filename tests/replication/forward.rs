@@ -335,6 +335,18 @@ fn a_pause_of_the_other_node_ends_no_wait() {
     );
 }
 
+/// Whether a client of this node has sent bytes that the node has not read.
+fn has_unread_input(node: &Server) -> bool {
+    const ESTABLISHED: &str = "01";
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux has it");
+    let address = format!("0100007F:{:04X}", node.port());
+    table.lines().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, state, queues, ..] = fields[..] else { return false };
+        local == address && state == ESTABLISHED && !queues.ends_with(":00000000")
+    })
+}
+
 #[test]
 fn no_read_finds_what_a_later_write_may_have_done_at_a_node_that_is_lost() {
     let (left, mut right) = pair();
@@ -346,6 +358,7 @@ fn no_read_finds_what_a_later_write_may_have_done_at_a_node_that_is_lost() {
     right.signal("STOP");
     let commands = [args!["GET", text], args!["GET", other], args!["SET", text, "new"], args!["GET", text]];
     client.send_all(commands.iter().map(Vec::as_slice)).expect("it is connected");
+    eventually("they are being passed on", || has_unread_input(&right));
     thread::sleep(Duration::from_millis(300));
     right.kill9();
     right.restart();

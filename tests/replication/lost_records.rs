@@ -86,7 +86,12 @@ fn nor_those_that_it_has_yet_to_drop() {
 #[test]
 fn a_transaction_is_not_recovered_for_one_shard_alone() {
     let (mut primary, mut replica) = nodes("SET {low} first");
-    let on_disk = OnDisk::of(&primary);
+    // A shard is flushed soon after its first write, and no power cut leaves files that are ahead of the log. So the
+    // first shard must have done that, and the second loses its files too.
+    let is_flushed = |line: &str| line.starts_with("shard0:") && !line.contains("persisted_lsn=0,");
+    eventually("the first write is flushed", || primary.client().info_text().lines().any(is_flushed));
+    let (mut on_disk, store) = (OnDisk::of(&primary), primary.data_dir().join("shard-001/db"));
+    on_disk.0.push((store.clone(), files(&store)));
     write_to_both(&primary, &["MSET {low} second {red} second"]);
     on_disk.cut_power(&mut primary);
     replica.kill9();

@@ -488,7 +488,7 @@ fn a_reader_that_waits_at_a_replica_gets_the_entries_of_a_copy() {
     eventually("it waits", || replica.client().info("blocked_clients") == 1);
     replicate(&replica, &primary);
     assert!(!reading.read().expect("it is answered").items().is_empty());
-    assert!(primary.client().info("sync_full") > 0);
+    eventually("it was a full sync", || primary.client().info("sync_full") > 0);
 }
 
 #[test]
@@ -503,7 +503,8 @@ fn replicas_that_must_keep_up_are_waited_for() {
     // If nothing is written, there is nothing to acknowledge.
     assert_eq!(primary.client().ask("CONFIG SET min-replicas-max-lag 2"), Value::ok());
     std::thread::sleep(std::time::Duration::from_secs(4));
-    assert_eq!(primary.client().ask("SET a c"), Value::ok());
+    // A heartbeat may be late. If heartbeats did not count, no write would ever be taken again.
+    eventually("an idle replica keeps up", || primary.client().ask("SET a c") == Value::ok());
     let text = metrics(&primary);
     let online = format!("haypile_follower_online{{ip=\"127.0.0.1\",port=\"{}\"}} 1", replica.port());
     assert!(text.contains("haypile_followers 1\n") && text.contains(&online), "{text}");

@@ -172,6 +172,8 @@ fn chaos(seed: u64, faults: usize) {
             thread::spawn(move || load.write(writer))
         })
         .collect();
+    // The pauses between the faults may all be too short for both replicas to answer a WAIT in time.
+    eventually("there is something to lose", || load.waits.load(Ordering::Relaxed) > 5);
     for fault in 0..faults {
         let what = nodes.fault();
         let calm_ms = nodes.random.random_range(0..400);

@@ -18,6 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
+/// For a sentinel that must not take a stalled node for gone.
+const PATIENT_MS: u32 = 60_000;
+
 /// A sentinel process that is killed when the test ends.
 struct Sentinel {
     child: Child,
@@ -51,6 +54,10 @@ impl Sentinel {
     fn primary_port(&self) -> Option<String> {
         let told = self.ask("SENTINEL get-master-addr-by-name hay")?;
         Some(String::from_utf8_lossy(told.items().get(1)?.bytes()?).into_owned())
+    }
+
+    fn set_down_after(&self, ms: u32) {
+        assert_eq!(self.ask(&format!("SENTINEL set hay down-after-milliseconds {ms}")), Some(Value::ok()));
     }
 
     fn replicas(&self) -> usize {
@@ -87,7 +94,7 @@ fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     first.client().must(&args!["SET", "before", "it"]);
     replicate(&second, &first);
     eventually("the link is up", || caught_up(&second, &first));
-    let sentinel = Sentinel::start(dir.path(), &first, 1500);
+    let sentinel = Sentinel::start(dir.path(), &first, PATIENT_MS);
     eventually("the sentinel knows both", || sentinel.replicas() == 1);
     let bystander = first.client();
     // A failover on request, while both nodes are running.
@@ -104,8 +111,10 @@ fn a_sentinel_makes_the_replica_the_primary_and_the_old_primary_its_replica() {
     // An automatic failover, when the primary is gone.
     let mut second = second;
     second.kill9();
+    sentinel.set_down_after(1500);
     eventually("the first is the primary again", || info(&first, "role") == "master" && at(&first));
     first.client().must(&args!["SET", "after", "it"]);
+    sentinel.set_down_after(PATIENT_MS);
     second.restart();
     // The sentinel watches it for eight seconds before it acts.
     await_disconnection(second.client());
@@ -337,11 +346,13 @@ fn ask_to_follow(node: &Server, redis: &Server, more: &str) -> String {
 fn a_sentinel_of_a_redis_does_not_take_back_the_node_that_has_replaced_it() {
     let Some((redis, node)) = redis_with_replica() else { return };
     let dir = tempfile::tempdir().expect("a directory");
-    let sentinel = Sentinel::start(dir.path(), &redis, 1500);
-    eventually("it listens", || sentinel.ask("SENTINEL DEBUG INFO-PERIOD 300 PUBLISH-PERIOD 100").is_some());
+    let sentinel = Sentinel::start(dir.path(), &redis, PATIENT_MS);
+    eventually("it listens", || sentinel.ask("SENTINEL DEBUG INFO-PERIOD 300").is_some());
     eventually("the sentinel knows the node", || sentinel.replicas() == 1);
     node.client().must(&args!["REPLICAOF", "NO", "ONE"]);
     node.client().must(&args!["SET", "new", "1"]);
+    // The sentinel acts four of these periods after the promotion. Before its first write the node would obey.
+    assert!(sentinel.ask("SENTINEL DEBUG PUBLISH-PERIOD 100").is_some());
     // On a node that obeys, the sentinel also sends all clients away.
     let mut client = node.client();
     let mut times_asked = || -> Option<u32> {
@@ -443,13 +454,16 @@ fn a_sentinel_promotes_the_replica_that_has_most_although_it_was_restarted() {
     let mut primary = Server::start(Options::shards(2));
     let (mut ahead, behind) = (replica_of(&primary, 3), replica_of(&primary, 1));
     write_and_wait(&primary, 0..50, 2);
-    let sentinel = Sentinel::start(dir.path(), &primary, 60_000);
+    let sentinel = Sentinel::start(dir.path(), &primary, PATIENT_MS);
     eventually("the sentinel knows both", || sentinel.replicas() == 2);
     // It cannot come back without the password.
     assert_eq!(behind.client().ask("CONFIG SET masterauth wrong"), Value::ok());
     behind.signal("STOP");
     assert_eq!(primary.client().ask("CONFIG SET repl-timeout 2"), Value::ok());
-    eventually("one is cut off", || info(&primary, "connected_slaves") == "1");
+    // A stall may cost the other one its link first.
+    let listed = format!(",port={},", behind.port());
+    eventually("it is cut off", || !nodes::info_text(&primary).contains(&listed));
+    assert_eq!(primary.client().ask("CONFIG SET repl-timeout 60"), Value::ok());
     behind.signal("CONT");
     write_and_wait(&primary, 50..60, 1);
     // At once: what WAIT has counted is in the offset.
@@ -472,7 +486,7 @@ fn a_sentinel_promotes_the_replica_that_has_most_although_it_was_restarted() {
     eventually("the sentinel has met it again", || {
         sentinel.ask("SENTINEL replicas hay").is_some_and(|replicas| replicas.items().iter().any(is_seen))
     });
-    assert_eq!(sentinel.ask("SENTINEL set hay down-after-milliseconds 3000"), Some(Value::ok()));
+    sentinel.set_down_after(3000);
     eventually("another one is the primary", || sentinel.primary_port() != Some(primary.port().to_string()));
     assert_eq!(sentinel.primary_port(), Some(ahead.port().to_string()));
     assert_eq!(patiently(&ahead, &args!["GET", "key59"]), Value::bulk("value"));

@@ -249,7 +249,9 @@ fn a_link_ends_while_a_client_that_waits_for_a_replica_has_its_latches() {
 fn a_pause_does_not_wait_to_its_end_for_a_write_that_no_replica_acknowledges() {
     let [_primary, middle, _last] = with_a_stopped_replica();
     let (mut waiting, mut control) = (middle.client(), middle.client());
+    let offset = nodes::info(&middle, "master_repl_offset");
     waiting.send(&mset([0, 1023])).expect("it is connected");
+    eventually("the write has begun", || nodes::info(&middle, "master_repl_offset") != offset);
     sleep(Duration::from_millis(300));
     let said = control.ask("CLIENT PAUSE 20000 WRITE");
     assert!(said.error_text().contains("the pause is in force"), "{said:?}");

@@ -75,11 +75,14 @@ fn replicas_that_start_together_are_read_one_copy() {
 fn a_replica_that_is_stuck_does_not_hold_up_one_that_shares_its_copy() {
     let (primary, replicas) = nodes(2);
     let [stuck, other] = &replicas[..] else { panic!("two of them") };
+    // When it is stopped, more must be left of its copy than its link can hold.
+    assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 256kb").said(), "OK");
     replicate(stuck, &primary);
     eventually("its copy begins", || copies(&primary).0 == 1);
     replicate(other, &primary);
     eventually("it joins", || copies(&primary) == (2, 1));
     stuck.signal("STOP");
+    assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 4mb").said(), "OK");
     let begun = Instant::now();
     eventually("the other has its copy", || is_up(other));
     let took = begun.elapsed();

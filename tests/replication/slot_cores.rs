@@ -329,24 +329,22 @@ fn a_scan_sees_every_key_however_slots_move_meanwhile() {
     for name in &all {
         client.must(&args!["SET", name, "v"]);
     }
-    let ended = Arc::new(AtomicBool::new(false));
+    let until = Instant::now() + Duration::from_secs(8);
     let mover = {
-        let (address, ended) = (server.address(), ended.clone());
+        let address = server.address();
         thread::spawn(move || {
             let mut random = StdRng::seed_from_u64(11);
             let mut count = 0;
-            while !ended.load(Ordering::Relaxed) {
+            while count < 3 || Instant::now() < until {
                 let first = random.random_range(0..SLOTS);
                 let last = random.random_range(first..SLOTS);
                 let said = pk(address, &format!("MOVESLOT {first}-{last} {}", random.random_range(0..3)));
                 assert_eq!(said, "OK");
                 count += 1;
             }
-            count
         })
     };
-    let until = Instant::now() + Duration::from_secs(8);
-    while Instant::now() < until {
+    while !mover.is_finished() {
         let (mut cursor, mut seen) = (b"0".to_vec(), BTreeSet::new());
         loop {
             let reply = client.must(&args!["SCAN", cursor, "COUNT", "40"]);
@@ -362,8 +360,7 @@ fn a_scan_sees_every_key_however_slots_move_meanwhile() {
         assert_eq!(client.ask("KEYS *").items().len(), all.len());
         assert_eq!(client.ask("DBSIZE"), Value::Int(all.len() as i64));
     }
-    ended.store(true, Ordering::Relaxed);
-    assert!(mover.join().expect("it does not panic") > 2, "something moved");
+    mover.join().expect("all moves succeed");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use haypile_tests::{args, nodes};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
@@ -80,17 +80,19 @@ fn write(writer: usize, nodes: Vec<SocketAddr>, told: Arc<Told>) -> JoinHandle<S
                 }
             }
             seen.micros.push(began.elapsed().as_micros() as u32);
+            told.writes[writer].fetch_add(1, Ordering::Relaxed);
             thread::sleep(Duration::from_micros(200));
         }
         seen
     })
 }
 
-/// What the test tells the writers.
+/// What the test and the writers tell each other.
 #[derive(Default)]
 struct Told {
     stop: AtomicBool,
     held: RwLock<()>,
+    writes: [AtomicUsize; WRITERS],
 }
 
 struct Load {
@@ -104,6 +106,15 @@ impl Load {
         let addresses: Vec<_> = nodes.iter().map(|node| node.address()).collect();
         let writers = (0..WRITERS).map(|writer| write(writer, addresses.clone(), told.clone())).collect();
         Load { told, writers }
+    }
+
+    /// Waits until each writer has had so many more writes acknowledged.
+    fn goes_on(&self, more: usize) {
+        let wanted =
+            self.told.writes.each_ref().map(|writes| (writes, writes.load(Ordering::Relaxed) + more));
+        eventually("all write", || {
+            wanted.iter().all(|(writes, least)| writes.load(Ordering::Relaxed) >= *least)
+        });
     }
 
     /// Stops the load and compares the data with what was acknowledged. Returns the results of the writers.
@@ -145,7 +156,7 @@ fn migrateslot_costs_clients_nothing_but_a_pause() {
     let rounds = 4;
     let mut pauses = Vec::new();
     for round in 0..rounds {
-        thread::sleep(Duration::from_millis(300));
+        load.goes_on(100);
         let (from, to) = if round % 2 == 0 { (&left, &right) } else { (&right, &left) };
         is_ok(from, &format!("MIGRATESLOT 0-7 127.0.0.1 {}", to.port()));
         let info = pk(from, "INFO migration");
@@ -174,7 +185,7 @@ fn a_slot_moved_by_hand_loses_nothing() {
     let right = Server::start(options(2));
     is_ok(&left, "ADDSLOTS 0-1023");
     let load = Load::begin(&[&left, &right]);
-    thread::sleep(Duration::from_millis(200));
+    load.goes_on(20);
     is_ok(&right, "ADDSLOTS 0-7");
     is_ok(&right, &format!("SLOTSSLAVEOF 127.0.0.1 {} 0-7", left.port()));
     let lag_is_zero = || {
@@ -188,7 +199,7 @@ fn a_slot_moved_by_hand_loses_nothing() {
     is_ok(&right, "SLOTSSLAVEOF NO ONE 0-7");
     eventually("nobody follows", || pk(&left, "DELSLOTS 0-7") == "OK");
     drop(held);
-    thread::sleep(Duration::from_millis(200));
+    load.goes_on(20);
     let seen = load.end(&right);
     println!("{} writes, {:?}", seen.micros.len(), seen.errors);
     assert_eq!(
@@ -269,7 +280,7 @@ fn slots_are_served_until_the_other_node_can_take_them() {
     third.signal("STOP");
     thread::scope(|scope| {
         let busy = scope.spawn(|| is_ok(&right, &format!("MIGRATESLOT 10-19 127.0.0.1 {}", third.port())));
-        thread::sleep(Duration::from_millis(300));
+        eventually("it is busy", || pk(&right, "INFO migration").starts_with("migration_status:running"));
         let moving = scope.spawn(|| {
             // The other move changes the node's slots too. If that takes over a second, this one is refused.
             let command = format!("MIGRATESLOT 0-9 127.0.0.1 {}", right.port());
