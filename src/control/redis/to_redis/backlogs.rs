@@ -21,6 +21,10 @@ impl Backlogs {
         kept.push((Instant::now(), stream));
     }
 
+    pub(super) fn has(&self, id: &str) -> bool {
+        self.0.borrow().iter().any(|(_, stream)| stream.id == id)
+    }
+
     /// Takes the stream with this id, if it can resume at this byte. Also returns how much of it was sent.
     pub fn take(&self, id: &str, number: u64, placed: u64) -> Option<(Stream, u64)> {
         let mut kept = self.0.borrow_mut();

@@ -15,6 +15,7 @@ mod stream;
 use self::backlogs::Backlogs;
 use crate::primary::context::PrimaryContext;
 use crate::primary::failed_disk::REFUSAL;
+use haypile_base::limits::REPLICA_TICK;
 use haypile_base::slot::TableId;
 use haypile_base::value::Blob;
 use haypile_commands::types::dump::Reader;
@@ -31,7 +32,7 @@ use std::time::Duration;
 use stream::{Moment, Stream};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::Receiver;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Until the copy begins, an empty line is sent at this interval to show that this node is alive.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
@@ -51,6 +52,10 @@ pub fn attach(
 ) {
     let (context, backlogs) = (context.clone(), backlogs.clone());
     tokio::task::spawn_local(async move {
+        // A Redis reconnects at once. Its last link may not have seen its own end yet, and still has the stream.
+        if peer.resumes.as_ref().is_some_and(|(id, _)| !backlogs.has(id)) {
+            sleep(REPLICA_TICK).await;
+        }
         context.cores.placements.wait_until_settled().await;
         let port = peer.port;
         match (Link { context: &context, socket: stream, peer, from }).run(&backlogs, &ip).await {
