@@ -2,6 +2,7 @@
 
 use haypile_tests::harness::{Client, Options, Server, Value, installed};
 use haypile_tests::nodes::{assert_same, caught_up, eventually, info, is_up, replicate};
+use haypile_tests::preload::{SLOW_MAP_FILE, preload};
 use haypile_tests::{args, nodes};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{scope, sleep};
@@ -333,4 +334,19 @@ fn errors_are_those_of_redis() {
     let expected = answers(&Options::redis);
     assert_eq!(answers(&|| Options::shards(1)), expected);
     assert!(expected.iter().all(|answer| !answer.error_text().is_empty()), "{expected:?}");
+}
+
+#[test]
+fn a_promoted_node_says_master_only_once_it_takes_writes() {
+    let (_library, under) =
+        preload(&SLOW_MAP_FILE.replace("slots.toml", "/role").replace("600000", "1500000"));
+    let primary = Server::start(Options::shards(1));
+    let replica = Server::start(Options { under, ..Options::shards(1) });
+    replicate(&replica, &primary);
+    eventually("the link is up", || is_up(&replica));
+    let mut promotes = replica.client();
+    promotes.send(&args!["REPLICAOF", "NO", "ONE"]).unwrap();
+    eventually("it says so", || info(&replica, "role") == "master");
+    assert_eq!(replica.client().ask("SET k v"), Value::ok());
+    assert_eq!(promotes.read().unwrap(), Value::ok());
 }

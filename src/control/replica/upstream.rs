@@ -202,7 +202,10 @@ impl Upstream {
         let dropped = self.links.dropped();
         let (tails, rewound) = (dropped.counts(), dropped.rewound());
         self.cores.status.change(|status| {
-            status.following = link_status;
+            // A node that is being promoted has no link, and still refuses writes.
+            if link_status.is_some() || !self.cores.published.is_replica() {
+                status.following = link_status;
+            }
             (status.dropped_tails, status.dropped_records) = tails;
             (status.rewound_slots, status.rewound_keys) = rewound;
         });
