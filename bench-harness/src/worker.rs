@@ -195,7 +195,8 @@ impl Running {
     /// Closed loop: each connection sends its next batch when the previous one is answered.
     fn closed_loop(&mut self) -> io::Result<()> {
         for number in 0..self.worker.connections.len() {
-            self.next_batch(number, self.now_ns())?;
+            // Each connection sends one batch, also if this thread has started after the end of a short run.
+            self.send_batch(number, self.take_batch(0), self.now_ns())?;
         }
         while self.awaited > 0 {
             let deadline = self.worker.shared.length.map(|length| (length + DRAIN).as_nanos() as u64);
@@ -205,7 +206,7 @@ impl Running {
             self.wait(deadline, |running, number| {
                 let now_ns = running.receive(number)?;
                 if running.worker.connections[number].awaited.is_empty() {
-                    running.next_batch(number, now_ns)
+                    running.send_batch(number, running.take_batch(now_ns), now_ns)
                 } else {
                     running.worker.connections[number].flush()
                 }
@@ -214,8 +215,8 @@ impl Running {
         Ok(())
     }
 
-    fn next_batch(&mut self, number: usize, now_ns: u64) -> io::Result<()> {
-        match self.take_batch(now_ns) {
+    fn send_batch(&mut self, number: usize, count: u32, now_ns: u64) -> io::Result<()> {
+        match count {
             0 => Ok(()),
             count => {
                 self.put(number, count, now_ns);
@@ -227,7 +228,9 @@ impl Running {
     /// Open loop: a batch is due every `interval`, whether earlier ones are answered or not.
     fn open_loop(&mut self, interval: Duration) -> io::Result<()> {
         let interval_ns = (interval.as_nanos() as u64).max(1);
-        let mut due_ns = self.now_ns();
+        // A thread that starts late still sends as many batches as the rate asks for.
+        let first_ns = self.now_ns();
+        let mut due_ns = first_ns;
         let mut next = 0;
         let mut ended_ns = None;
         while ended_ns.is_none() || self.awaited > 0 {
@@ -243,7 +246,7 @@ impl Running {
                     break;
                 };
                 next = number + 1;
-                match self.take_batch(due_ns) {
+                match self.take_batch(due_ns - first_ns) {
                     0 => ended_ns = Some(now_ns),
                     count => {
                         self.put(number, count, due_ns);
