@@ -173,6 +173,21 @@ fn rocksdb_io_uring_and_raft_stay_in_their_crates() {
     check_dependencies(stays_confined);
 }
 
+/// Otherwise `make test` compiles the server once more after `make build`, and tests another program.
+#[test]
+fn tests_turn_on_no_feature_of_what_the_program_uses() {
+    let features = |arguments: &[&str]| -> BTreeSet<String> {
+        let mut tree = Command::new("cargo");
+        tree.args(["tree", "--frozen", "--prefix=none", "--format={p} {f}"]).args(arguments);
+        let output = tree.current_dir(repository()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().lines().map(|line| line.replace(" (*)", "")).collect()
+    };
+    let built = features(&["--edges=normal,no-proc-macro"]);
+    let tested = features(&["--edges=normal,dev,no-proc-macro", "--workspace"]);
+    assert_eq!(&built - &tested, BTreeSet::new());
+}
+
 #[test]
 fn files_say_what_they_are_for() {
     check_sources(without_header);
