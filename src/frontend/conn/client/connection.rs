@@ -599,7 +599,7 @@ impl Connections {
         );
         std::mem::take(&mut connection.input).free();
         connection.pending.discard();
-        self.memory.evicted += 1;
+        self.memory.note_evicted();
         self.set_counted(index, 0);
         self.close_now(index);
     }

@@ -28,6 +28,8 @@ pub struct NodeBuffers {
     making_room_until_ms: AtomicU64,
     /// Until this time no client becomes the spared one: see `BufferMemory::note_crowded`.
     crowded_until_ms: AtomicU64,
+    /// When a client was last disconnected for its memory.
+    evicted_ms: AtomicU64,
 }
 
 pub struct BufferMemory {
@@ -133,11 +135,17 @@ impl BufferMemory {
     }
 
     /// Whether a long command should wait on, because `more` bytes would have clients disconnected that may only have
-    /// lost a packet.
+    /// lost a packet. Not just after some were disconnected: a crowd of stalled clients would take minutes to go.
     pub(super) fn is_too_early_for(&self, more: usize) -> bool {
         !self.is_little(more)
             && self.node.bytes.load(Relaxed).saturating_add(more) > self.max_bytes
             && self.ms_since_progress() < WAIT_MS
+            && self.now_ms >= self.node.evicted_ms.load(Relaxed) + WAIT_MS
+    }
+
+    pub(super) fn note_evicted(&mut self) {
+        self.evicted += 1;
+        self.node.evicted_ms.store(self.now_ms, Relaxed);
     }
 
     /// Whether this core must disconnect clients to bring the node down to so many eighths of the limit.
