@@ -1,12 +1,13 @@
 //! The network between nodes of a cluster and etcd: everything that one tells another goes through here, and can be held
 //! up, as by a link that drops all packets.
 
+use socket2::{Domain, Protocol, Socket, Type};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ pub type Place = usize;
 pub struct Network {
     /// Nothing gets from the first to the second.
     cuts: Arc<Mutex<BTreeSet<(Place, Place)>>>,
+    /// Nodes keep connecting during a cut. Hundreds of threads that polled would starve them.
+    healed: Arc<Condvar>,
     /// The nodes' own ports, by which their processes are known, and those for all others.
     ports: Arc<Mutex<Vec<(u16, u16)>>>,
     delay: Duration,
     /// What a cut has held up is held up even after it.
     backs_off: Arc<AtomicBool>,
 }
-
-const LOOK_PAUSE: Duration = Duration::from_millis(5);
 
 impl Network {
     /// Another node, which listens for clients at this port. Returns its number.
@@ -68,22 +69,21 @@ impl Network {
     pub fn heal(&self) {
         self.backs_off.store(false, Ordering::SeqCst);
         self.cuts.lock().expect("nobody panics with it").clear();
+        self.healed.notify_all();
     }
 
     /// Connections that the cuts have held up stay silent until `heal`, as when TCP retransmits only rarely.
     pub fn heal_for_new_connections(&self) {
         self.backs_off.store(true, Ordering::SeqCst);
         self.cuts.lock().expect("nobody panics with it").clear();
-    }
-
-    fn is_cut(&self, from: Place, to: Place) -> bool {
-        self.cuts.lock().expect("nobody panics with it").contains(&(from, to))
+        self.healed.notify_all();
     }
 
     fn wait_out_cut(&self, from: Place, to: Place) {
-        let was_cut = self.is_cut(from, to);
-        while self.is_cut(from, to) || was_cut && self.backs_off.load(Ordering::SeqCst) {
-            sleep(LOOK_PAUSE);
+        let mut cuts = self.cuts.lock().expect("nobody panics with it");
+        let was_cut = cuts.contains(&(from, to));
+        while cuts.contains(&(from, to)) || was_cut && self.backs_off.load(Ordering::SeqCst) {
+            cuts = self.healed.wait(cuts).expect("nobody panics with it");
         }
     }
 
@@ -121,20 +121,35 @@ impl Network {
     /// The node whose process has the other end of a connection.
     fn node_of(&self, client: &TcpStream) -> Option<Place> {
         let (own, peer) = (client.local_addr().ok()?.port(), client.peer_addr().ok()?.port());
-        let table = fs::read_to_string("/proc/net/tcp").ok()?;
-        let ends = format!("0100007F:{peer:04X} 0100007F:{own:04X} ");
-        let inode = table.lines().find(|line| line.contains(&ends))?.split_whitespace().nth(9)?.to_owned();
-        let socket = format!("socket:[{inode}]");
+        let socket = format!("socket:[{}]", socket_inode(peer, own)?);
         let tasks = fs::read_dir("/proc/self/task").ok()?.flatten();
-        let children = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-        let children = children.collect::<String>();
+        let mut children = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
         let has_it = |child: &&str| {
             let files = fs::read_dir(format!("/proc/{child}/fd")).into_iter().flatten().flatten();
             files.filter_map(|file| fs::read_link(file.path()).ok()).any(|file| file.as_os_str() == &*socket)
         };
-        let child = children.split_whitespace().find(has_it)?;
+        let child = children.find_map(|of| of.split_whitespace().find(has_it).map(str::to_owned))?;
         let words = fs::read_to_string(format!("/proc/{child}/cmdline")).ok()?;
         let ports = self.ports.lock().expect("nobody panics with it");
         ports.iter().position(|(port, _)| words.contains(&format!("\0--port\0{port}\0")))
     }
+}
+
+/// The inode of the loopback socket from one port to another, by sock_diag(7). `/proc/net/tcp` lists the sockets of all
+/// tests: it takes long to read, and skips lines while they change.
+fn socket_inode(from: u16, to: u16) -> Option<u32> {
+    const AF_NETLINK: i32 = 16;
+    const NETLINK_SOCK_DIAG: i32 = 4;
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    const NLM_F_REQUEST: [u8; 2] = 1u16.to_ne_bytes();
+    let header = [&72u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &NLM_F_REQUEST, &[0; 8]].concat();
+    let (tcp_over_ipv4, any_state, any_interface, no_cookie) = ([2, 6, 0, 0], [0xff; 4], [0; 4], [0xff; 8]);
+    let loopback = [&[127, 0, 0, 1][..], &[0; 12]].concat();
+    let ends = [&from.to_be_bytes()[..], &to.to_be_bytes(), &loopback, &loopback].concat();
+    let request = [&header[..], &tcp_over_ipv4, &any_state, &ends, &any_interface, &no_cookie].concat();
+    let kernel = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(Protocol::from(NETLINK_SOCK_DIAG)));
+    let (mut kernel, mut reply) = (kernel.expect("Linux has sock_diag"), [0; 88]);
+    kernel.write_all(&request).and_then(|()| kernel.read_exact(&mut reply)).expect("it answers");
+    // An error quotes the request, and so is long enough too.
+    reply.last_chunk().filter(|_| reply[4..6] == SOCK_DIAG_BY_FAMILY).map(|inode| u32::from_ne_bytes(*inode))
 }
