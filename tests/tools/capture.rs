@@ -608,6 +608,8 @@ fn what_the_log_has_no_more_is_told_and_passed_over_or_copied_as_asked() {
     rows.terminate();
     client.ask("SET news 4");
     rows.start();
+    // A slot that gets its first key before that is copied too, for the first time.
+    eventually("it follows again", || rows.said().matches("haypile: following").count() == 2);
     let copied = |lines: &[Json]| lines.iter().filter(|line| line.get("copy").is_some()).count();
     assert_replays(&rows, &server);
     assert_eq!(copied(&rows.lines()), copied(&lines), "nothing is copied twice");
