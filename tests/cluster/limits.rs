@@ -66,6 +66,25 @@ fn commands_over_a_rate_wait_in_order_and_hold_nobody_else() {
 }
 
 #[test]
+fn sentinels_and_keys_that_codis_moves_are_not_limited() {
+    let limits = ["--client-limits", "table 0 bytes=1000 connections=1 refuse"];
+    let (node, source) = (Server::start(Options::shards(1).with(&limits)), Server::start(Options::shards(1)));
+    let mut debtor = node.client();
+    debtor.must_all(&[args!["SETRANGE", "long", "999999", "x"], args!["GET", "long"]]);
+    let mut subscriber = node.client();
+    assert_eq!(subscriber.ask("SUBSCRIBE __sentinel__:hello").items().len(), 3);
+    assert_eq!(node.client().ask("PUBLISH __sentinel__:hello greeting"), Value::Int(1));
+    for line in ["PUBLISH news greeting", "SUBSCRIBE __sentinel__:hello news"] {
+        assert!(node.client().ask(line).error_text().starts_with("ERR max number of clients"), "{line}");
+    }
+    for command in ["SLOTSMGRTTAGONE 127.0.0.1 PORT 30000", "SLOTSMGRTTAGONE-ASYNC 127.0.0.1 PORT 30000 0 0"]
+    {
+        let moving = format!("{} key", command.replace("PORT", &node.port().to_string()));
+        assert_eq!(after(&source, "SET key value").ask(&moving), Value::Int(1), "{command}");
+    }
+}
+
+#[test]
 fn what_was_within_a_limit_is_not_owed_when_it_is_lowered() {
     let node = Server::start(Options::shards(1).with(&["--client-limits", "table 0 bytes=1mb refuse"]));
     let lower = args!["CONFIG", "SET", "client-limits", "table 0 bytes=1000 refuse"];

@@ -7,17 +7,26 @@ use crate::request::Run;
 use haypile_base::resp::args::Args;
 use haypile_commands::command::{KeyCommand, flag};
 
+const SENTINELS_CHANNEL: &[u8] = b"__sentinel__:hello";
+
 /// Only commands on data count. So nodes can always reach each other, and an administrator can log in and lift a limit.
-fn counts(run: Run) -> bool {
+fn counts(run: Run, args: &Args<'_>) -> bool {
     let spec = run.spec();
+    // Other nodes send these as ordinary clients. A sentinel's PING would wait behind its greeting, and it would fail over.
+    let is_of_node = match spec.name {
+        "slotsrestore" | "slotsrestore-async" => true,
+        "publish" => args.len() == 3 && args.get(1) == SENTINELS_CHANNEL,
+        "subscribe" => args.len() == 2 && args.get(1) == SENTINELS_CHANNEL,
+        _ => false,
+    };
     let is_on_data = matches!(run, Run::Keys(_))
         || spec.has(flag::WRITE | flag::READONLY | flag::RUNS_SCRIPT | flag::PUBSUB);
-    is_on_data && !spec.has(flag::ADMIN) && !spec.name.ends_with("unsubscribe")
+    is_on_data && !is_of_node && !spec.has(flag::ADMIN) && !spec.name.ends_with("unsubscribe")
 }
 
 #[cold]
 fn decide(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Decision {
-    if !counts(run) {
+    if !counts(run, args) {
         return Decision::Run;
     }
     let (connection, monotonic_ms) = (&mut core.connections[index], core.owner.context.clock.monotonic_ms());
