@@ -101,8 +101,19 @@ impl Client {
 
     /// Sends commands that are encoded already, and waits for so many replies.
     pub fn ask_all(&mut self, commands: &[u8], replies: usize) -> io::Result<Vec<Reply>> {
-        self.stream.get_mut().write_all(commands)?;
-        (0..replies).map(|_| self.read()).collect()
+        // A server closes the connection after a protocol error, perhaps before all is sent. Its reply says why.
+        let is_closed =
+            |error: &io::Error| matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
+        let sent = match self.stream.get_mut().write_all(commands) {
+            Err(error) if !is_closed(&error) => return Err(error),
+            sent => sent,
+        };
+        let read = |_| match self.read()? {
+            Reply::Error(why) if why.starts_with("ERR Protocol error") => Err(io::Error::other(why)),
+            reply => Ok(reply),
+        };
+        let replies = (0..replies).map(read).collect::<io::Result<_>>()?;
+        sent.map(|()| replies)
     }
 
     fn read(&mut self) -> io::Result<Reply> {

@@ -441,3 +441,64 @@ fn an_export_names_all_that_it_deletes_and_ends_at_a_missing_permission() {
     export.types("finish");
     assert!(export.succeeds().contains("2 keys have differed"));
 }
+
+#[test]
+fn an_import_keeps_its_keys_when_a_replica_without_a_copy_takes_over() {
+    let Some(options) = Options::redis_8() else { return };
+    let (mut redis, cluster) = (RedisNodes::start(options, 0), single_node());
+    let empty = redis.add();
+    redis.meet();
+    redis.must(empty, "CONFIG SET masterauth wrong");
+    redis.must(empty, &format!("CLUSTER REPLICATE {}", redis.id(2)));
+    for master in masters(&redis) {
+        eventually("it knows the replica", || {
+            master.client().ask("CLUSTER NODES").said().contains(" slave ")
+        });
+    }
+    redis.must(2, "SET a 1");
+    let mut import = Program::start("import", &cluster.url, &["--from", &redis.address(0)]);
+    follows(&mut import);
+    redis.must(empty, "CLUSTER FAILOVER TAKEOVER");
+    fails(import, "a replica without a copy has taken over");
+    until(&cluster.nodes[0], "EXISTS a", 1);
+}
+
+#[test]
+fn a_repeated_import_drops_no_library_without_consent() {
+    let Some(options) = Options::redis_8() else { return };
+    let (redis, cluster) = (RedisNodes::start(options, 0), single_node());
+    let start = || Program::start("import", &cluster.url, &["--from", &redis.address(0)]);
+    let mut import = start();
+    follows(&mut import);
+    import.kill9();
+    load_library(&cluster.nodes[0], 1);
+    fails(start(), "has the library shop");
+    until(&cluster.nodes[0], "FCALL_RO f 0", 1);
+}
+
+#[test]
+fn a_migration_ends_at_a_value_that_is_too_long_for_its_target() {
+    let (Some(options), Some(single)) = (Options::redis_8(), single_redis()) else { return };
+    let (redis, cluster) = (RedisNodes::start(options, 0), single_node());
+    let (node, address) = (&cluster.nodes[0], single.address().to_string());
+    // The first fits into the sockets' buffers, and the second does not.
+    for bytes in [1_100_000, 20_000_000] {
+        let mut value = vec![0; bytes];
+        fastrand::Rng::new().fill(&mut value);
+        let set = args!["SET", "b", value];
+        must(node, "CONFIG SET proto-max-bulk-len 1mb");
+        must(&single, "CONFIG SET proto-max-bulk-len 512mb");
+        must(&single, "DEL haypile:export");
+        for source in [&redis.nodes[0], &single] {
+            source.client().must(&set);
+            let from = ["--from", &source.address().to_string(), "--replace"];
+            fails(Program::start("import", &cluster.url, &from), "does not take key \"b\"");
+        }
+        must(node, "CONFIG SET proto-max-bulk-len 512mb");
+        must(node, "FLUSHALL");
+        must(&single, "FLUSHALL");
+        must(&single, "CONFIG SET proto-max-bulk-len 1mb");
+        node.client().must(&set);
+        fails(Program::start("export", &cluster.url, &["--to", &address]), "does not take key \"b\"");
+    }
+}

@@ -219,6 +219,18 @@ fn a_refused_write_ends_every_run_until_it_may_be_skipped() {
 }
 
 #[test]
+fn a_value_that_is_too_long_ends_it() {
+    let node = Server::start(Options::shards(1).with(&["--proto-max-bulk-len", "1MiB"]));
+    let (pika, dir) = (Pika::start(1), tempfile::tempdir().expect("a directory"));
+    pika.state().password = "secret".into();
+    dump(dir.path(), &[(pika.end(0), &[("text", "1")])]);
+    pika.write(0, &words(&format!("set long {}", "x".repeat(1_100_000))));
+    let mut following = Following::start(&node, &pika, dir.path());
+    eventually("it ends", || following.child.try_wait().expect("it is our child").is_some());
+    assert!(following.complaint().contains("too large to be imported"));
+}
+
+#[test]
 fn what_cannot_be_followed_is_refused_before_the_import() {
     let (pika, node) = (Pika::start(1), Server::start(Options::shards(1)));
     for n in 0..20_000 {

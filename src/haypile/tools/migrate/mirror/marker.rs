@@ -65,7 +65,14 @@ impl Marker {
         }
         let before = ask(target, 0, &["GET", self.key])?.text();
         let is_repeated = before.split_once(' ').is_some_and(|(_, from)| Some(from) == self.from.as_deref());
-        if !replaces && !is_repeated {
+        if !replaces && is_repeated {
+            let own = target.libraries()?;
+            if own != Libraries::default()
+                && let Some(name) = own.beyond(&source.libraries()?).next()
+            {
+                return Err(format!("{} has the library {name}: --replace drops it", target.name()));
+            }
+        } else if !replaces {
             let warning = match before.is_empty() {
                 true => "",
                 false => {

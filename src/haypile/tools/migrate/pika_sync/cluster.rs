@@ -6,7 +6,7 @@
 //! even if a failover loses the last writes to some slots. The position from which the Pika must resend is stored in a
 //! separate key, which lags behind the markers.
 
-use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
+use super::receiver::{NO_OPS, Receiver, Refused, ended, moment_ms};
 use crate::tools::migrate::source::command;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::pika::link::BinlogWrite;
@@ -503,14 +503,6 @@ impl Receiver for ClusterReceiver<'_> {
         self.write_progress(FINISHED)?;
         let positions = self.positions.clone().unwrap_or_default();
         self.remove_markers(&positions)
-    }
-}
-
-/// Tells errors that another attempt may overcome from those that it cannot.
-fn ended(why: String) -> Ended {
-    match why.contains("not enough memory") {
-        true => Ended::Failed(format!("a value is too large to be imported into a cluster ({why})")),
-        false => Ended::Lost(why),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies a Pika's writes to a single node. Each transaction also stores the binlog positions that it reaches, so no
 //! write is repeated or lost, whichever process is killed.
 
-use super::receiver::{NO_OPS, Receiver, Refused, moment_ms};
+use super::receiver::{NO_OPS, Receiver, Refused, ended, moment_ms};
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::pika::link::BinlogWrite;
 use crate::tools::migrate::source::pika::position::BinlogPositions;
@@ -104,7 +104,7 @@ impl Receiver for NodeReceiver {
     }
 
     fn apply(&mut self, items: &[BinlogWrite], refused: &mut Vec<Refused>) -> Result<(), Ended> {
-        self.run(items, refused).map_err(Ended::Lost)
+        self.run(items, refused).map_err(ended)
     }
 
     fn stopped_at(&mut self) -> Result<Option<String>, String> {

@@ -87,7 +87,13 @@ pub fn is_final(why: &str) -> bool {
         "ERR key name is longer",
         "ERR DB index is out of range",
     ];
-    FINAL.iter().any(|text| why.contains(text))
+    FINAL.iter().any(|text| why.contains(text)) || is_too_long(why)
+}
+
+/// Whether a server has closed the connection because of the size of a command.
+pub fn is_too_long(why: &str) -> bool {
+    why.contains("ERR Protocol error: invalid bulk length")
+        || why.contains("ERR Protocol error: too big request")
 }
 
 pub struct KeyRouter(Vec<Connection>);

@@ -12,6 +12,8 @@ pub struct Node {
     pub hostname: String,
     pub port: u16,
     flags: String,
+    /// The id of the node that it replicates.
+    pub master: Option<String>,
     /// It grows when the node takes over slots.
     pub epoch: u64,
     pub slots: Vec<RangeInclusive<usize>>,
@@ -40,7 +42,7 @@ pub fn parse(text: &str) -> Result<Vec<Node>, String> {
 
 fn node(line: &str) -> Option<Node> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let [id, address, flags, _, _, _, epoch, _, slots @ ..] = &words[..] else { return None };
+    let [id, address, flags, master, _, _, epoch, _, slots @ ..] = &words[..] else { return None };
     let (ip, port) = address.split('@').next()?.rsplit_once(':')?;
     let range = |text: &&str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -52,6 +54,7 @@ fn node(line: &str) -> Option<Node> {
         hostname: address.split(',').nth(1).unwrap_or_default().to_owned(),
         port: port.parse().ok()?,
         flags: (*flags).to_owned(),
+        master: (*master != "-").then(|| (*master).to_owned()),
         epoch: epoch.parse().ok()?,
         slots: slots.iter().filter(|text| !text.starts_with('[')).map(range).collect::<Option<_>>()?,
         open: slots.iter().find_map(|text| Some(text.strip_prefix('[')?.split('-').next()?.to_owned())),

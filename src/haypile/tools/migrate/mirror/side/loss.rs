@@ -1,8 +1,8 @@
 //! Notices that slots of the source have gone to a server that has not got their keys. The target may then have the last
 //! copy, which a comparison would delete.
 //!
-//! The keys have arrived if the new primary was a replica of the old one, or if the old one still runs. So a server that
-//! stops right after it has moved its slots away is taken for lost.
+//! The keys have arrived if the new primary continues the history of the old one, or if the old one has moved them and still
+//! runs. So a server that stops right after it has moved its slots away is taken for lost.
 
 use super::primary::Primary;
 use crate::tools::migrate::source::link::Ended;

@@ -55,6 +55,8 @@ pub struct Redis {
     owners: Vec<Option<usize>>,
     /// For each slot of a source, the last master that has answered.
     holders: Vec<Option<Rc<Holder>>>,
+    /// By id, the master that a node has replicated, until it answers as a master itself.
+    replicated: BTreeMap<String, String>,
 }
 
 impl Redis {
@@ -67,8 +69,9 @@ impl Redis {
         let is_cluster = info.is_redis_cluster();
         let known = if is_cluster { nodes_at(&mut first)? } else { Vec::new() };
         let (masters, primaries, owners) = (Vec::new(), Vec::new(), vec![None; SLOTS]);
+        let (holders, replicated) = (vec![None; SLOTS], BTreeMap::new());
         let mut redis =
-            Redis { role, named, is_cluster, known, masters, primaries, owners, holders: vec![None; SLOTS] };
+            Redis { role, named, is_cluster, known, masters, primaries, owners, holders, replicated };
         redis.look().map_err(Ended::why)?;
         Ok(redis)
     }
@@ -199,17 +202,27 @@ impl Redis {
             let [run_id, replid] = ["run_id", "master_replid"].map(|name| info.field(name).to_owned());
             let now =
                 Rc::new(Holder { server: primary.server.clone(), node_id: node.id.clone(), run_id, replid });
+            let replicated = self.replicated.remove(&node.id);
             for slot in node.slots.iter().cloned().flatten() {
                 if let Some(before) = self.holders[slot].replace(now.clone())
                     && before.run_id != now.run_id
                 {
-                    left.insert(before.run_id.clone(), before);
+                    let is_to_replica = replicated.as_ref() == Some(&before.node_id);
+                    left.insert((before.run_id.clone(), is_to_replica), before);
                 }
             }
         }
-        for holder in left.values() {
+        self.replicated
+            .extend(self.known.iter().filter_map(|node| Some((node.id.clone(), node.master.clone()?))));
+        for ((_, is_to_replica), holder) in left {
             let is_failover = self.infos().any(|info| info.field("master_replid2") == holder.replid);
             let has_failed = self.known.iter().any(|node| node.id == holder.node_id && node.is("fail"));
+            if !is_failover && is_to_replica {
+                return Err(keys_lost(&format!(
+                    "a replica without a copy has taken over from {}",
+                    holder.server
+                )));
+            }
             if !is_failover && (has_failed || !still_runs(&holder.server, &holder.run_id)) {
                 return Err(slots_lost(&holder.server));
             }
