@@ -8,10 +8,12 @@ mod archive;
 mod money;
 
 use haypile_tests::args;
+use haypile_tests::clock::Clock;
 use haypile_tests::filling::noise;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, metrics};
+use haypile_tests::old::succeeds;
 use haypile_tests::other_files::{OtherFiles, files_below};
 use haypile_tests::preload::{SLOW_MAP_FILE, preload};
 use haypile_tests::redis_data::today::{self, Detail, assert_same, describe, run_known};
@@ -91,6 +93,30 @@ fn one_node() -> Cluster {
     Cluster::start(1, &Options::shards(2).with(&["--cluster-copies", "1", "--default-slot-num", "16"]))
 }
 
+/// The cluster is `one_node`.
+fn drop_old_logs(cluster: &mut Cluster) {
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    node.restart();
+    node.terminate();
+    for logs in ["shard-000/log", "shard-001/log"].map(|name| node.data_dir().join(name)) {
+        let segments =
+            BTreeSet::from_iter(files_below(&logs).into_iter().filter(|name| name.ends_with(".log")));
+        assert!(
+            segments
+                .iter()
+                .rev()
+                .skip(1)
+                .map(|name| fs::remove_file(logs.join(name)))
+                .filter(Result::is_ok)
+                .count()
+                > 0
+        );
+    }
+    node.restart();
+    cluster.await_served();
+}
+
 fn write_all_types(client: &mut Client, numbers: std::ops::Range<usize>) {
     let lines = numbers.flat_map(|number| write(number).into_iter().chain([today::write_new(number)]));
     run_known(client, lines.filter(|line| !line.starts_with("SELECT") && !line.starts_with("MOVE")));
@@ -149,6 +175,68 @@ fn a_cluster_comes_back_on_other_nodes_with_its_tables_users_functions_and_param
 }
 
 #[test]
+fn a_restore_leaves_no_later_user_or_function_and_brings_back_no_retention() {
+    let (cluster, (_dir, place)) = (one_node(), location());
+    cluster.must("config set cluster_backup_keep 2 cluster_archive_days 1");
+    backup(&cluster, &place);
+    cluster.must("config set cluster_backup_keep 0 cluster_archive_days 0");
+    let library = "#!lua name=later\nredis.register_function('f', function() end)";
+    let later = [args!["ACL", "SETUSER", "ann", "on", ">pw"], args!["FUNCTION", "LOAD", library]];
+    run_all(&mut cluster.nodes[0].client(), &later);
+    let said = cluster.must(&format!("restore {place}"));
+    let lines =
+        ["ACL USERS", "FUNCTION LIST", "CONFIG GET cluster-backup-keep", "CONFIG GET cluster-archive-days"];
+    let [users, functions, keep, days] = lines.map(|line| cluster.nodes[0].client().ask(line));
+    assert_eq!(
+        (users.items(), functions.items(), [&keep, &days].map(|pair| pair.items()[1].said())),
+        (&[Value::bulk("default")][..], &[][..], ["0", "0"].map(String::from))
+    );
+    assert!(said.contains("cluster_backup_keep is not restored: set it to 2"), "{said}");
+}
+
+#[test]
+fn a_restore_neither_opens_a_cluster_nor_locks_its_nodes_out() {
+    let (old, (dir, place)) = (one_node(), location());
+    let restore = |node: &Server| {
+        let mut command = Command::new(haypile_binary());
+        command.args(["cluster", "restore", &place, &format!("haypile://{}/new", node.address())]);
+        let output = command.env("HAYPILE_PASSWORD", "pw").output().unwrap();
+        (String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), output.status.success())
+    };
+    let start = |flags: &[&str]| {
+        let mut node = Server::prepare(old.nodes[0].options.clone());
+        let url = format!("haypile://{}/new", node.address());
+        let own =
+            ["--cluster", &url, "--cluster-copies", "1", "--default-slot-num", "16", "--masterauth", "pw"];
+        node.options = Options::shards(1).with(&own).with(flags);
+        node.restart();
+        eventually("it serves", || {
+            let mut client = node.client();
+            client.ask("AUTH pw") == Value::ok() && client.ask("GET key").is_nil()
+        });
+        node
+    };
+    backup(&old, &place);
+    let users = dir.path().join("users.acl");
+    fs::write(&users, "user default on >pw ~* &* +@all\n").unwrap();
+    let node = start(&["--aclfile", users.to_str().unwrap()]);
+    refused(restore(&node), "anyone could log in");
+    assert!(node.client().ask("GET key").error_text().starts_with("NOAUTH"));
+
+    let node = start(&["--requirepass", "pw"]);
+    eventually("it is restored", || restore(&node).1);
+    assert!(node.client().ask("GET key").error_text().starts_with("NOAUTH"));
+
+    let other = one_node();
+    let own = ["ACL", "SETUSER", "default", "resetpass", ">other"].map(Vec::from);
+    assert_eq!(other.nodes[0].client().must(&own), Value::ok());
+    let mut backing_up = Command::new(haypile_binary());
+    fs::remove_dir_all(&place).unwrap();
+    succeeds(backing_up.args(["cluster", "backup", &place, &other.url]).env("HAYPILE_PASSWORD", "other"));
+    refused(restore(&node), "could no longer log in");
+}
+
+#[test]
 fn a_value_that_is_made_anew_after_a_restore_has_no_elements_of_the_old_one() {
     let (old, new, (_dir, place)) = (one_node(), one_node(), location());
     let set = |word: &str| {
@@ -200,26 +288,7 @@ fn a_backup_stores_only_what_has_changed_and_removes_only_what_no_other_needs() 
             .flat_map(|at| [args!["DEL", format!("key{at}")], args!["SET", format!("new{at}"), "1"]])
             .collect::<Vec<_>>(),
     );
-    let node = &mut cluster.nodes[0];
-    node.terminate();
-    node.restart();
-    node.terminate();
-    for logs in ["shard-000/log", "shard-001/log"].map(|name| node.data_dir().join(name)) {
-        let segments =
-            BTreeSet::from_iter(files_below(&logs).into_iter().filter(|name| name.ends_with(".log")));
-        assert!(
-            segments
-                .iter()
-                .rev()
-                .skip(1)
-                .map(|name| fs::remove_file(logs.join(name)))
-                .filter(Result::is_ok)
-                .count()
-                > 0
-        );
-    }
-    node.restart();
-    cluster.await_served();
+    drop_old_logs(&mut cluster);
     backup(&cluster, &format!("{place} --keep 2"));
     assert!(stored_bytes(dir.path()) < full_bytes + (20 << 10), "{:?}", pieces(dir.path()));
     assert_eq!(cluster.must(&format!("backup --list {place}")).lines().count(), 3);
@@ -441,6 +510,17 @@ fn scheduled_backups_keep_their_number_and_say_when_they_fail() {
     assert!(!dir.path().join("nightly/haypile-cluster.json").exists());
     cluster.must("config unset cluster_backup");
     eventually("the failure is over", || !cluster.tool("status").0.contains("the last attempt has failed"));
+}
+
+#[test]
+fn scheduled_backups_fail_while_the_last_one_is_in_the_future() {
+    let (clock, (_dir, place)) = (Clock::ahead_by(86_400), location());
+    let options = Options::shards(1).with(&["--cluster-copies", "1", "--default-slot-num", "16"]);
+    let cluster = Cluster::start(1, &Options { under: clock.under(), ..options });
+    cluster.must(&format!("config set cluster_backup {place} cluster_backup_seconds 1"));
+    eventually("there is a backup", || haypile(&format!("cluster backup --list {place}")).1);
+    clock.set_ahead(0);
+    eventually("the status says so", || cluster.tool("status").0.contains("which is in the future"));
 }
 
 #[test]

@@ -47,7 +47,12 @@ pub fn check(first: &Server, url: &str, route: &Route) {
     }
     let listed = tool(url, &format!("backup --list {backups}")).0;
     let of_backups: Vec<&str> = listed.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
-    let records = crate::machines::tool(&[&"binlog", &archive, &"--table=0", &"--value-bytes=0"]);
+    // After some faults the archive has to read slots whole.
+    let has_gaps = |errors: &str| errors.contains("the archive lacks changes");
+    let records = crate::machines::tool_that_may_fail(
+        &[&"binlog", &archive, &"--table=0", &"--value-bytes=0"],
+        has_gaps,
+    );
     // The moments before transfers, among which are the last of each outage.
     let transfers = records.lines().filter(|line| line.contains("account"));
     let mut moments: Vec<&str> =

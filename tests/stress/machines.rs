@@ -61,11 +61,19 @@ pub fn configure(node: &mut Server, primary_port: Option<u16>) {
 
 /// Runs a subcommand that must succeed, and returns what it prints.
 pub fn tool(words: &[&dyn AsRef<OsStr>]) -> String {
+    tool_that_may_fail(words, |_| false)
+}
+
+pub fn tool_that_may_fail(words: &[&dyn AsRef<OsStr>], is_expected: fn(&str) -> bool) -> String {
     let mut command = Command::new(haypile_binary());
     let output = command.args(words.iter().map(|word| word.as_ref())).stdin(Stdio::null()).output().unwrap();
     let [said, errors] =
         [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-    assert!(output.status.success(), "haypile {} has failed\n{said}{errors}", words[0].as_ref().display());
+    assert!(
+        output.status.success() || is_expected(&errors),
+        "haypile {} has failed\n{said}{errors}",
+        words[0].as_ref().display()
+    );
     said
 }
 

@@ -19,6 +19,7 @@ use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::node::NodeShared;
 use haypile_io::runtime::executor::release_thread;
 use haypile_io::tls::rules::to_others;
+use haypile_replication::archive::fetch::shown;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -189,15 +190,25 @@ impl Turn {
                 "{location} lacks what the cluster has written there. All nodes must see the same directory. If it is gone, choose a new location"
             ));
         }
-        let mut writing =
-            Writing::open(&repository, (lock, kind), &mut cutter, |what| tracing::error!("{what}"))?;
+        let open = |cutter: &mut Cutter| {
+            Writing::open(&repository, (lock, kind), cutter, |what| tracing::error!("{what}"))
+        };
         if kind == Kind::Archive {
+            let writing = open(&mut cutter)?;
             tracing::info!(location, "this node keeps the cluster's archive");
             return archive::keep(writing, cutter, self).map(|()| Duration::ZERO);
         }
-        // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
+        // The time comes first: once the location is open, no cut is named earlier than its last one.
+        let (time_ms, mut writing) = (time_of_cluster(&mut cutter)?, open(&mut cutter)?);
         let last_ms = writing.manifest.last_moment();
-        if let Some(early_ms) = every_ms.checked_sub(time_of_cluster(&mut cutter)?.saturating_sub(last_ms)) {
+        if last_ms > time_ms + every_ms {
+            return Err(format!(
+                "the last backup in {location} is dated {}, which is in the future. Set the clocks right, or choose a new location",
+                shown(last_ms)
+            ));
+        }
+        // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
+        if let Some(early_ms) = every_ms.checked_sub(time_ms.saturating_sub(last_ms)) {
             self.report(Ok((writing.number, last_ms)));
             return Ok(Duration::from_millis(early_ms));
         }

@@ -12,7 +12,7 @@ use haypile_cluster::backups::{Kind, Settings};
 use haypile_control::cluster_backup::items::{Item, Record};
 use haypile_frontend::conn::committed_effects;
 use haypile_replication::archive::fetch::shown;
-use haypile_replication::protocol::position::SlotName;
+use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect};
@@ -257,7 +257,7 @@ impl Data<'_> {
 }
 
 /// Shows the records that may have been written in a period, each with the last moment before it. The records of each slot
-/// are in order.
+/// are in order. Fails in the end if some are missing.
 pub fn each_record<E: From<String>>(
     repository: &Repository,
     (since_ms, until_ms): (u64, u64),
@@ -267,15 +267,32 @@ pub fn each_record<E: From<String>>(
         return Err(format!("{repository} has backups, and only an archive has all records").into());
     }
     let numbers = repository.manifests()?;
-    let (mut moments, mut next_run) = (Vec::new(), None);
+    let (mut moments, mut next_run, mut gaps) = (Vec::new(), None, Vec::new());
+    let mut reached = BTreeMap::<SlotName, Position>::new();
     for number in &numbers[first_reaching(repository, &numbers, since_ms)?.saturating_sub(1)..] {
         let manifest = repository.manifest(*number)?;
         let from_run = next_run.replace(manifest.next_run).unwrap_or(manifest.first_run);
         moments = moments.pop().into_iter().chain(manifest.moments.iter().copied()).collect();
+        // A slot that was read whole has no records of what has happened before.
+        let has_gap = manifest
+            .slots()
+            .any(|(name, slot)| reached.get(&name).is_some_and(|at| slot.base.at.is_after(*at)));
+        if has_gap
+            && let [from_ms, to_ms, ..] = moments[..]
+            && to_ms > since_ms
+        {
+            gaps.push(format!("between {} and {}", shown(from_ms), shown(to_ms)));
+        }
+        let before = std::mem::take(&mut reached);
+        for (name, slot) in manifest.slots() {
+            let known = before.get(&name).filter(|at| at.is_after(slot.base.at));
+            reached.insert(name, slot.end.or(known.copied()).unwrap_or(slot.base.at));
+        }
         for item in
             manifest.logs.iter().filter(|log| log.run >= from_run).flat_map(|log| repository.items(*log))
         {
             let record = record_of(item)?;
+            reached.entry(record.slot).and_modify(|at| *at = record.at);
             let before_ms = moments[..moments.partition_point(|time| *time < record.cut_ms)].last();
             if let Some(before_ms) =
                 before_ms.filter(|before_ms| **before_ms < until_ms && record.cut_ms >= since_ms)
@@ -284,10 +301,14 @@ pub fn each_record<E: From<String>>(
             }
         }
         if manifest.last_moment() >= until_ms {
-            return Ok(());
+            break;
         }
     }
-    let end = moments.pop().map_or("nothing".into(), shown);
-    eprintln!("{repository} reaches to {end} so far");
-    Ok(())
+    if moments.last().is_none_or(|end_ms| *end_ms < until_ms) {
+        eprintln!("{repository} reaches to {} so far", moments.pop().map_or("nothing".into(), shown));
+    }
+    match gaps.is_empty() {
+        true => Ok(()),
+        false => Err(format!("the archive lacks changes {}", gaps.join(", and ")).into()),
+    }
 }

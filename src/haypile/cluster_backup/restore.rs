@@ -23,7 +23,8 @@ use std::time::{Instant, SystemTime};
 
 /// Restored slots get an index that is so much higher than any before, which no slot reaches by other records meanwhile.
 const INDEX_MARGIN: u64 = 1 << 24;
-/// These locations stay those of the old cluster.
+/// These locations stay those of the old cluster. So do the parameters that begin with their names: an old retention would
+/// remove backups from the new cluster's own location.
 const NOT_RESTORED: [&str; 2] = ["cluster_archive", "cluster_backup"];
 
 #[derive(clap::Args)]
@@ -233,7 +234,9 @@ fn begin(
 }
 
 fn restore_shared(options: &Options, settings: &Settings) -> Result<(), String> {
-    if let Some(users) = settings.users.clone().filter(|_| !options.keep_users) {
+    // Also if the backup has none: a user that was deleted may still be in the files of the new nodes.
+    if !options.keep_users {
+        let users = settings.users.clone().unwrap_or_default();
         any_node(&options.of)?.ask(&SharedRequest::RestoreUsers(users).words()).map_err(|why| {
             format!("the users: {why}\nThe nodes and this command need a login that was valid at that moment, or else --keep-users")
         })?;
@@ -241,20 +244,24 @@ fn restore_shared(options: &Options, settings: &Settings) -> Result<(), String> 
     let mut node = any_node(&options.of).map_err(|why| {
         format!("the users are restored, so run this again with one of their logins: {why}")
     })?;
-    if let Some(dump) = &settings.functions {
-        let words = [&b"FUNCTION"[..], b"RESTORE", &decode(dump)?, b"FLUSH"];
-        node.ask(&words).map_err(|why| format!("the functions: {why}"))?;
-    }
-    let (left_out, parameters): (Vec<_>, Vec<_>) =
-        settings.parameters.iter().partition(|(key, _)| NOT_RESTORED.contains(&key.as_str()));
+    let restored = match &settings.functions {
+        Some(dump) => node.ask(&[&b"FUNCTION"[..], b"RESTORE", &decode(dump)?, b"FLUSH"]),
+        None => node.ask(&["FUNCTION", "FLUSH"]),
+    };
+    restored.map_err(|why| format!("the functions: {why}"))?;
+    let (left_out, parameters): (Vec<_>, Vec<_>) = settings
+        .parameters
+        .iter()
+        .partition(|(key, _)| NOT_RESTORED.iter().any(|start| key.starts_with(start)));
     if !parameters.is_empty() && !options.keep_parameters {
         let pairs = parameters.into_iter().flat_map(|(key, value)| [key.as_str(), value]);
         let words: Vec<&str> = ["HAYPILE-CLUSTER", "CONFIG", "SET"].into_iter().chain(pairs).collect();
         node.ask(&words)
             .map_err(|why| format!("the parameters: {why}\n--keep-parameters leaves them out"))?;
     }
-    for (key, _) in left_out.iter().filter(|(_, location)| !location.is_empty()) {
-        println!("{key} is not restored: give it a new location with `haypile cluster config set`");
+    for (key, value) in left_out.iter().filter(|(_, value)| !value.is_empty()) {
+        let wanted = if NOT_RESTORED.contains(&key.as_str()) { "a new location" } else { value };
+        println!("{key} is not restored: set it to {wanted} with `haypile cluster config set`");
     }
     Ok(())
 }

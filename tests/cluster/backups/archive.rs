@@ -1,6 +1,9 @@
 //! The archive of a cluster, and what `haypile binlog` finds in archives.
 
-use super::{contents, fill, haypile, in_table, location, refused, restore_table, stored_bytes};
+use super::{
+    contents, drop_old_logs, fill, haypile, in_table, location, one_node, refused, restore_table,
+    stored_bytes,
+};
 use haypile_tests::args;
 use haypile_tests::clock::Clock;
 use haypile_tests::filling::noise;
@@ -129,6 +132,10 @@ fn old_moments_expire_by_the_clocks_of_most_nodes() {
         moments.push((await_archived(&place), 220 + 200 * round));
     }
     let verify = |at: &str| haypile(&format!("backup verify {place} --at {at}")).0;
+    assert!(
+        lines_with("\"key999\"", &format!("{place} --value-bytes 0")).len() == 1,
+        "new bases leave no gap"
+    );
     clocks[0].set_ahead(30 * DAY);
     take_up("/");
     assert!(await_archived(&place) <= now());
@@ -141,6 +148,27 @@ fn old_moments_expire_by_the_clocks_of_most_nodes() {
     assert!(verify(&moments[0].0).contains("begins at"));
     let back = restore_table(&cluster, &format!("{place} --table 0 --as back"));
     assert_eq!(assert_same(&contents(&cluster.nodes[0], 0), &contents(&cluster.nodes[0], back)), 1020);
+}
+
+#[test]
+fn binlog_says_when_the_archive_of_a_cluster_lacks_changes() {
+    let (mut cluster, (_dir, place)) = (one_node(), location());
+    let begin = format!("config set cluster_archive {place} cluster_archive_seconds 1");
+    cluster.must(&begin);
+    await_archived(&place);
+    cluster.must("config unset cluster_archive");
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].restart();
+    cluster.await_served();
+    fill(&mut cluster.nodes[0].client(), 100, 10);
+    drop_old_logs(&mut cluster);
+    cluster.must(&begin);
+    await_archived(&place);
+    refused(haypile(&format!("binlog {place}")), "the archive lacks changes between");
+    let since = await_archived(&place);
+    assert_eq!(cluster.nodes[0].client().ask("SET later 1"), Value::ok());
+    await_archived(&place);
+    assert_eq!(lines_with("\"later\"", &format!("{place} --since {since}")).len(), 1);
 }
 
 #[test]

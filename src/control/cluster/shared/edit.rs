@@ -319,10 +319,17 @@ pub async fn share_users(cluster: &Rc<Cluster>, with_password: bool) -> Result<b
 
 /// Replaces the cluster's users by those of a backup.
 pub async fn restore_users(cluster: &Rc<Cluster>, text: &[u8]) -> Result<(), ClientError> {
-    users::of(text).map_err(error)?;
+    if acl::users::now().must_log_in() && !users::of(text).map_err(error)?.must_log_in() {
+        return Err(error("with the users of the backup, anyone could log in. Set requirepass on all nodes"));
+    }
+    // Also a node that is alone logs in at itself while slots are restored.
+    let (own, config) = (text.to_vec(), cluster.cores.config());
+    blocking(move || users::check_login(&own, &config))
+        .await
+        .map_err(|why| error(format!("{}: {why}", cluster.address())))?;
     let plan_on = async |state: Arc<State>| {
-        let mut next = state.next();
-        next.set_users(text).map_err(error)?;
+        let (mut next, before) = (state.next(), state.users().map_err(error)?.unwrap_or_default());
+        next.set_users(&users::with_password_of(text, &before)).map_err(error)?;
         Ok(Plan { next: Some(next), reply: Reply::Ok, config: cluster.cores.config() })
     };
     write(cluster, 0, plan_on).await?;

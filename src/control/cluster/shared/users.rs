@@ -17,6 +17,14 @@ fn password_in(text: &[u8]) -> Option<&[u8]> {
     text.strip_prefix(PASSWORD_LINE)?.split(|byte| *byte == b'\n').next()
 }
 
+/// The text, with the `requirepass` of `other` if it has none itself.
+pub fn with_password_of(text: &[u8], other: &[u8]) -> Vec<u8> {
+    match password_in(other).filter(|_| !has_password(text)) {
+        Some(hash) => [PASSWORD_LINE, hash, b"\n", text].concat(),
+        None => text.to_vec(),
+    }
+}
+
 /// Whether `requirepass` is part of these users.
 pub fn has_password(text: &[u8]) -> bool {
     password_in(text).is_some()
