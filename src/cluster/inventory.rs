@@ -70,6 +70,16 @@ impl Inventory {
         Inventory { wishes: requests, ..next }
     }
 
+    /// The drained nodes, except those whose address means another node now.
+    pub fn drained_at_their_addresses(&self) -> impl Iterator<Item = &String> {
+        let is_there = |id: &String| self.nodes.get(id).is_some_and(|node| node.state == NodeState::There);
+        self.wishes.drained.iter().filter(move |id| {
+            let Some(own) = self.entries.get(*id) else { return false };
+            is_there(id)
+                || !self.entries.iter().any(|(other, its)| its.address == own.address && is_there(other))
+        })
+    }
+
     pub fn address(&self, id: &str) -> String {
         self.entries.get(id).map_or_else(|| format!("{id}?"), |entry| entry.address.clone())
     }

@@ -219,6 +219,12 @@ pub(crate) async fn draining(registry: &dyn Registry, ids: &[String]) -> Result<
         if let Some(why) = cluster.why_vote_stays(registry, &found, id)? {
             return Ok(Draining::Blocked(why));
         }
+        if cluster.has_lost_slots_of(id) {
+            let address = cluster.inventory.address(id);
+            return Ok(Draining::Blocked(format!(
+                "slots of {address} have lost most copies: start their nodes, or run `haypile cluster elect`"
+            )));
+        }
         let is_needed = slots_needing(&cluster.map, id) > 0 || votes(&found, &registry.nodes(), id)?;
         let is_silent = cluster.inventory.nodes.get(id).is_some_and(|node| node.state == NodeState::Silent);
         Ok(match (cluster.inventory.wishes.drained.contains(id), is_needed) {
@@ -242,6 +248,17 @@ impl Cluster {
     fn read(found: &BTreeMap<String, Found>) -> Result<Cluster, String> {
         let (map, inventory) = (map_of(found)?, Inventory::read(found)?);
         Ok(Cluster { map, balancer: Balancer::read(found, &inventory)?, inventory })
+    }
+
+    /// Whether slots of this node have no primary and cannot elect one, so that nobody can copy them.
+    fn has_lost_slots_of(&self, id: &String) -> bool {
+        let is_gone =
+            |id: &String| self.inventory.nodes.get(id).is_none_or(|node| node.state == NodeState::Gone);
+        self.map.groups().any(|(group, _)| {
+            group.voters().any(|voter| voter == id)
+                && is_gone(&group.primary)
+                && !group.has_majority(|voter| !is_gone(voter))
+        })
     }
 
     fn why_vote_stays(

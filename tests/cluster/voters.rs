@@ -383,3 +383,46 @@ fn a_cluster_chooses_its_voters_once_all_nodes_are_upgraded() {
     fail_over(&cluster.nodes[..2], "KILL", &cluster.nodes[3]);
     load.end();
 }
+
+#[test]
+fn a_node_with_another_password_does_not_count() {
+    let mut cluster = Cluster::start(3, &options());
+    await_text(&cluster.url, "for the registry, 1 node may fail");
+    let node = &mut cluster.nodes[2];
+    node.terminate();
+    node.options = node.options.clone().with(&["--requirepass", "other", "--masterauth", "other"]);
+    node.restart();
+    let status = await_text(&cluster.url, &format!("{} has another password", node.address()));
+    assert!(!status.contains("1 node may fail"), "{status}");
+}
+
+#[test]
+fn the_successor_at_the_address_of_a_drained_node_is_not_called_empty() {
+    let mut cluster = Cluster::start(4, &options().with(&["--cluster-replace-seconds", "0"]));
+    let address = cluster.nodes[3].address();
+    eventually("it is drained", || cluster.tool(&format!("drain {address} --wait --yes")).1);
+    cluster.nodes[3].kill9();
+    fs::remove_dir_all(cluster.nodes[3].data_dir()).unwrap();
+    cluster.nodes[3].restart();
+    eventually("slots move to it", || cluster.tool(&format!("move 0-3 --yes --to {address}")).1);
+    eventually("it has them", || cluster.primary_slots(3).len() >= 4);
+    await_status(&cluster.url, "it is needed", |status| {
+        status.contains("table 0") && !status.contains("can be stopped")
+    });
+}
+
+#[test]
+fn a_drain_does_not_wait_for_slots_that_have_no_copy_left() {
+    let mut cluster = Cluster::start(3, &options().with(&["--cluster-copies", "1"]));
+    eventually("the last node has slots", || {
+        cluster.tool(&format!("move 0-3 --yes --to {}", cluster.nodes[2].address()));
+        cluster.primary_slots(2).contains(&0)
+    });
+    cluster.nodes[2].kill9();
+    let drain = format!("drain {} --wait --yes", cluster.nodes[2].address());
+    eventually("it says why it cannot end", || {
+        let (said, has_ended) = cluster.tool(&drain);
+        assert!(!has_ended, "{said}");
+        said.contains("have lost most copies")
+    });
+}

@@ -14,7 +14,6 @@ use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use crate::registry::Found;
 use crate::tolerance::Tolerances;
 use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
-use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
@@ -41,13 +40,19 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
     let silent = silent(&found)?;
     let entries = entries(&found)?;
-    let mut nodes = BTreeMap::new();
+    let (mut nodes, mut locked_out) = (BTreeMap::new(), BTreeSet::new());
     for (id, entry) in &entries {
         let address = &entry.address;
         // A node that has lost its data directory comes back at the same address with a new id.
         let is_replaced = silent.contains_key(id)
             && entries.iter().filter(|(_, other)| other.address == *address).count() > 1;
-        nodes.insert(id.clone(), (address.clone(), !is_replaced && answers(&server_of(entry, &of.access)?)));
+        let reply = server_of(entry, &of.access)?.ask_once(ANSWER_WAIT, &["PING"]);
+        // The built-in registry has taken this login, so the other nodes cannot log in where it is refused.
+        let is_refusal = |why: &str| why.contains("NOAUTH") || why.contains("WRONGPASS");
+        if !registry.nodes().is_empty() && matches!(&reply, Err(Failure::Refused(why)) if is_refusal(why)) {
+            locked_out.insert(id);
+        }
+        nodes.insert(id.clone(), (address.clone(), !is_replaced && !matches!(reply, Err(Failure::Lost(_)))));
     }
     let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
     let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
@@ -69,7 +74,7 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
         // What the cluster leader has reported is seconds old, and an earlier version overlooks votes.
         let drained = || known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id));
         reports.retain(|line| !drained().any(|id| is_about_drain(line, &known.address(id))));
-        for id in drained() {
+        for id in known.drained_at_their_addresses() {
             let votes = votes(&found, &registry.nodes(), id)?;
             reports.push(describe_drained(&known.address(id), slots_needing(map, id), votes));
         }
@@ -77,7 +82,15 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
         reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
         reports.extend(super::config::warning(&found)?);
         reports.extend(table.as_ref().and_then(|table| warning(map.topology(), table, &entries)));
-        reports.extend(tolerances(&found, map, &nodes, !registry.nodes().is_empty())?);
+        for id in &locked_out {
+            reports
+                .push(format!("{} has another password than the others, and does not count", nodes[*id].0));
+        }
+        let mut counted = nodes.clone();
+        counted
+            .iter_mut()
+            .for_each(|(id, (_, is_up))| *is_up &= !locked_out.contains(id) && !silent.contains_key(id));
+        reports.extend(tolerances(&found, map, &counted, !registry.nodes().is_empty())?);
     }
     reports.extend(ages(&nodes, &findings));
     let damaged =
@@ -177,11 +190,6 @@ fn damage(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>, m
         );
     }
     lines
-}
-
-fn answers(node: &Server) -> bool {
-    // A node that refuses the password still counts as answering.
-    !matches!(node.ask_once(ANSWER_WAIT, &["PING"]), Err(Failure::Lost(_)))
 }
 
 /// Returns the text, and whether every slot has a primary that answers. `reports` are the nodes' own lines.

@@ -151,7 +151,7 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan, votes: impl Fn(&str) -> b
         let slots = set::shown_all(&plan.kept_out);
         lines.push(format!("slots {slots} wait for space at the node that is to have them"));
     }
-    for id in known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id)) {
+    for id in known.drained_at_their_addresses() {
         lines.push(describe_drained(&known.address(id), slots_needing(map, id), votes(id)));
     }
     for table in map.tables().filter(|table| map.layout(*table) == Layout::Single && !map.is_single(*table)) {
