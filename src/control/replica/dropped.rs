@@ -17,7 +17,7 @@ use haypile_replication::protocol::rewind_keys::{ChangedKeys, Rewind};
 use haypile_replication::protocol::wire::{Message, Record};
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::own_files::{self, is_number};
-use haypile_storage::store::effects::{Origin, origin};
+use haypile_storage::store::effects::{Origin, Outline, origin, outline};
 use serde::Serialize;
 use smallvec::SmallVec;
 use std::fs::{self, File};
@@ -132,14 +132,15 @@ impl Dropped {
         let failed = |error: io::Error| format!("{}: {error}", self.dir.display());
         let new = self.begin(now_ms).map_err(failed)?;
         let mut keys = ChangedKeys::of(tails.slots());
-        let records = write_records(&new.join(RECORDS), &mut tails, &mut keys, logs)?;
+        let (records, has_changes) = write_records(&new.join(RECORDS), &mut tails, &mut keys, logs)?;
         let tails = tails.tails();
         let rewinds = tails.iter().filter_map(|tail| rewind(tail, &mut keys)).collect();
         let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
         invariant!(saved.tails.iter().all(|tail| tail.records <= records), "each dropped record is saved");
-        if records == 0 {
+        // Records that only begin a term lose nothing, and must raise no alarm.
+        if !has_changes {
             remove(&new).map_err(failed)?;
-            return Ok(saved);
+            return Ok(SavedTails { records: 0, ..saved });
         }
         self.finish(&new, primary, &mut saved).map_err(failed)?;
         invariant!(
@@ -254,17 +255,17 @@ fn is_copy(body: &[u8]) -> bool {
     origin(body) == Some(Origin::COPY)
 }
 
-/// Writes the dropped records. Returns their number.
+/// Writes the dropped records. Returns their number, and whether any has changed data.
 fn write_records(
     path: &Path,
     tails: &mut DroppedTails,
     keys: &mut ChangedKeys,
     logs: &[Log],
-) -> Result<u64, String> {
+) -> Result<(u64, bool), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     let mut out = BufWriter::new(File::create(path).map_err(failed)?);
     out.write_all(HEAD).map_err(failed)?;
-    let (mut encoder, mut records) = (Encoder::default(), 0);
+    let (mut encoder, mut records, mut has_changes) = (Encoder::default(), 0, false);
     let mut write = |encoder: &mut Encoder| -> Result<(), String> {
         encoder.take().iter().try_for_each(|piece| out.write_all(piece)).map_err(failed)
     };
@@ -281,6 +282,7 @@ fn write_records(
             }
             let is_commit_record = matches!(record.txn, Some(Txn::Whole { .. }));
             records += 1;
+            has_changes |= outline(record.body).ok() != Some(Outline::default());
             let body = Bytes::copy_from_slice(record.body);
             keys.note(&touches, &body);
             encoder.push(&Message::Record(Record {
@@ -298,7 +300,7 @@ fn write_records(
     write(&mut encoder)?;
     let file = out.into_inner().map_err(|error| failed(error.into_error()))?;
     file.sync_all().map_err(failed)?;
-    Ok(records)
+    Ok((records, has_changes))
 }
 
 /// A slot needs no full copy if all of its dropped records are known.
@@ -337,8 +339,12 @@ mod tests {
         Position { index, term: TERM }
     }
 
-    /// A log with so many records of slot 1, each in a segment of its own.
+    /// A log with so many deletions in slot 1, each in a segment of its own.
     fn log(dir: &Path, records: u64) -> Log {
+        log_of(dir, records, &[1, 1, 2, 0, 1, 1, b'k'])
+    }
+
+    fn log_of(dir: &Path, records: u64, body: &[u8]) -> Log {
         let (shard, dir) = (ShardId(0), dir.join("log"));
         let mut writer = new_log(&dir);
         for index in 1..=records {
@@ -347,7 +353,7 @@ mod tests {
             if index > 1 {
                 writer.begin_segment();
             }
-            writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[&[1, 1]]);
+            writer.append(&FrameMeta { touches: &touches, txn: None }, 7, &[body]);
         }
         writer.write().expect("there is space");
         Log { shard, dir, end: Lsn(records), slots: [Slot(1)].into() }
@@ -387,6 +393,15 @@ mod tests {
         assert_eq!(keep(5, 3000).path, None, "it is only behind");
         assert_eq!(dropped.saved_dirs().expect("it is there").len(), 2);
         assert_eq!(dropped.counts(), (2, 5));
+    }
+
+    #[test]
+    fn records_without_operations_are_neither_saved_nor_counted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (logs, dropped) = ([log_of(dir.path(), 5, &[1, 1])], Dropped::new(dir.path()));
+        let tails = find(diverged(3), &logs).expect("it can be read");
+        let saved = dropped.save("host:1", tails, &logs, 1).expect("there is space");
+        assert_eq!((saved.path, saved.records, dropped.counts()), (None, 0, (0, 0)));
     }
 
     #[test]
