@@ -38,8 +38,8 @@ fn segments(node: &Server) -> impl Iterator<Item = std::path::PathBuf> {
     all.filter(|path| path.extension().is_some_and(|extension| extension == "log"))
 }
 
-/// Replaces `RIGHT` in the node's log, with valid checksums, and has the node replay that.
-fn drift(node: &mut Server) {
+/// The segment and the offset of `RIGHT` in the node's log.
+fn await_logged(node: &Server) -> (std::path::PathBuf, usize) {
     let mut found = None;
     eventually("the node has logged the value", || {
         found = segments(node).find_map(|path| {
@@ -49,8 +49,13 @@ fn drift(node: &mut Server) {
         });
         found.is_some()
     });
+    found.unwrap()
+}
+
+/// Replaces `RIGHT` in the node's log, with valid checksums, and has the node replay that.
+fn drift(node: &mut Server) {
+    let (path, at) = await_logged(node);
     node.kill9();
-    let (path, at) = found.unwrap();
     let mut bytes = fs::read(&path).unwrap();
     bytes[at..at + WRONG.len()].copy_from_slice(WRONG.as_bytes());
     let (mut checksum, mut frame) = (crc32fast::hash(&bytes[16..24]), 4096);
@@ -207,6 +212,8 @@ fn the_operator_of_a_cluster_replaces_a_primary_that_has_drifted() {
     eventually("it is written", || {
         cluster.nodes[0].client().must(&args!["SET", "key", RIGHT]) == Value::ok()
     });
+    // A majority has it. The third node could otherwise get it from the one that has drifted.
+    cluster.nodes.iter().for_each(|node| drop(await_logged(node)));
     drift(&mut cluster.nodes[0]);
     cluster.await_served();
     eventually("the node is back, and found to differ", || scrub(&all).0.contains("differ from those of"));
