@@ -37,6 +37,7 @@ macro_rules! programs {
             }
 
             #[test]
+            #[ignore = "slow: make test-long"]
             fn on_a_table_with_one_primary() {
                 passes_through_each_node($script, single(&[]).nodes);
             }

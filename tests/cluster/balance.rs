@@ -214,6 +214,7 @@ fn primaries_of(status: &str, wanted: std::ops::Range<u16>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_node_that_shuts_down_gets_nothing_back_and_one_that_keeps_failing_waits_longer() {
     let mut cluster =
         Cluster::three(&["--cluster-rebalance", "yes", "--cluster-rebalance-return-seconds", "1"]);
@@ -243,6 +244,7 @@ fn a_node_that_shuts_down_gets_nothing_back_and_one_that_keeps_failing_waits_lon
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn an_existing_cluster_waits_to_be_asked_and_any_node_decides_for_all() {
     let options = ["--cluster-rebalance", "auto", "--cluster-rebalance-return-seconds", "1"];
     let Some((_dir, registry, mut nodes)) = etcd_and_three(&options) else { return };

@@ -85,6 +85,7 @@ fn a_full_or_compacted_registry_stops_no_client() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_slow_registry_is_enough() {
     if !installed("etcd") {
         return;
@@ -102,6 +103,7 @@ fn a_slow_registry_is_enough() {
 
 /// While the registry takes its time, only those slots wait that change hands.
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_slow_registry_does_not_stop_the_other_slots_of_a_node() {
     if !installed("etcd") {
         return;

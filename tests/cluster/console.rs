@@ -151,6 +151,7 @@ fn has_browser() -> bool {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn the_page_is_true_while_a_node_of_a_cluster_dies_and_comes_back() {
     if !has_browser() {
         return;

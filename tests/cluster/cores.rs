@@ -174,6 +174,7 @@ impl Drop for Ends<'_> {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn an_existing_cluster_evens_out_while_clients_write_and_keeps_what_operators_have_chosen() {
     let nodes = [2; 3].map(Options::shards);
     let mut cluster = Cluster::start(&nodes, &["--cluster-consistency", "majority"], true);

@@ -197,6 +197,7 @@ fn counting_the_keys_of_an_unused_database_is_paused_and_monitored_like_any_comm
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_stopped_node_that_blocks_the_number_of_a_removed_table_is_named_with_the_cure() {
     let mut cluster = Cluster::start(1, &few_slots(&["--cluster-copies", "1"]));
     cluster.nodes.push(Server::start(cluster.nodes[0].options.clone()));

@@ -13,6 +13,7 @@ fn set_long_names(client: &mut Client, count: usize, bytes: usize) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn all_nodes_stop_when_the_client_gives_up() {
     let cluster = Cluster::three(&[]);
     let mut client = cluster.nodes[0].client();

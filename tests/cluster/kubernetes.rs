@@ -383,6 +383,7 @@ impl Drop for Pods {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn pods_start_before_their_names_resolve_and_come_back_at_other_addresses() {
     let Some(mut pods) = Pods::new() else { return };
     let start_unnamed = |pods: &mut Pods, first: u8| {
@@ -450,6 +451,7 @@ fn names_that_lead_to_the_wrong_pod_for_a_while_do_no_harm() {
 /// Under the policy `Parallel`, Kubernetes deletes the last pod of an outdated revision without looking at those before
 /// it. A pod that terminates keeps its name.
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_rollout_takes_no_second_pod_away() {
     let Some(mut pods) = Pods::with(MAJORITY) else { return };
     pods.form();

@@ -415,6 +415,7 @@ fn is_disconnected(client: &Client) -> bool {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_client_whose_reply_another_core_holds_for_stalled_replicas_is_disconnected() {
     let is_stalled = Arc::new(AtomicBool::new(false));
     let cluster = mixed_cluster(&is_stalled);

@@ -72,6 +72,7 @@ fn floods(keys: usize, lasts: Duration) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn clients_that_send_half_a_command_or_read_nothing_stay_within_the_budget() {
     floods(100, Duration::from_secs(3));
 }

@@ -172,6 +172,7 @@ fn within_tables(step: Step) -> Step {
 
 /// HAYPILE_SEED and HAYPILE_COMMANDS apply as in `differential_long`.
 #[test]
+#[ignore = "slow: make test-long"]
 fn differential_through_a_node_that_is_not_the_primary() {
     let Some(redis) = Options::redis_8() else { return };
     let mut cluster = Cluster::start(3, &Options::shards(2).with(&["--cluster-layout", "single"]));

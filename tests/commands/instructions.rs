@@ -135,6 +135,7 @@ fn commands_cost_no_more_instructions_than_before() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_new_score_in_memory_costs_no_more_with_pages_than_is_known() {
     let zadd: Commands = |at| args!["ZADD", "sorted", (at * 7919 % 10_007).to_string(), key(at % 997)];
     let [with, without] =

@@ -127,6 +127,7 @@ fn a_consumer_script_runs_at_the_bound_but_cannot_fill_the_disk() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn deletions_go_on_while_other_writes_wait_for_room() {
     const KEYS: usize = 1600;
     let server = bounded(1);
@@ -149,6 +150,7 @@ fn deletions_go_on_while_other_writes_wait_for_room() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn deleted_collections_and_overwritten_values_make_room() {
     let server = bounded(1);
     let mut client = server.client();
@@ -204,6 +206,7 @@ fn a_bound_below_what_the_node_needs_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn without_a_bound_the_log_stays_in_proportion_to_the_data() {
     let server = Server::start(Options::shards(2));
     let mut client = server.client();

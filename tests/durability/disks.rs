@@ -263,6 +263,7 @@ fn a_disk_without_space_is_not_filled_by_a_move() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_cache_near_its_bound_evicts_nothing_for_a_move() {
     let Some(disks) = in_memory([300, 200]) else { return };
     let dirs = disks.each_ref().map(SmallDisk::data);

@@ -165,6 +165,7 @@ fn with_little_garbage() -> (Server, u64) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_lull_is_no_reason_to_rewrite_the_files_for_little_garbage() {
     let (server, file_bytes) = with_little_garbage();
     std::thread::sleep(Duration::from_secs(30));

@@ -197,6 +197,7 @@ fn space_comes_back_while_a_client_reads_slowly_and_others_write_much() {
 
 /// The reply keeps what it reads, and nothing else that was flushed.
 #[test]
+#[ignore = "slow: make test-long"]
 fn flushed_data_gives_its_space_back_while_a_client_reads_slowly() {
     let server = Server::start(Options::shards(1).memory_budget("64MiB"));
     let mut client = server.client();
@@ -216,6 +217,7 @@ fn flushed_data_gives_its_space_back_while_a_client_reads_slowly() {
 
 /// Only who had begun to read before may still need what was flushed.
 #[test]
+#[ignore = "slow: make test-long"]
 fn flushed_data_gives_its_space_back_while_others_read_all_the_time() {
     const LONG: &str = "local sum = 0 for i = 1, 2e7 do sum = sum + i end return 'done'";
     let server = Server::start(Options::shards(1).memory_budget("64MiB"));
@@ -273,6 +275,7 @@ fn sessions_that_are_refreshed_leave_nothing_behind() {
 /// The same where SET refreshes them, which does not read the row that it replaces. Those that are refreshed no more are
 /// deleted all the same.
 #[test]
+#[ignore = "slow: make test-long"]
 fn sessions_that_are_set_anew_leave_little_behind_and_all_end() {
     const SESSIONS: usize = 5_000;
     const ROUNDS: usize = 120;

@@ -169,11 +169,13 @@ fn alone_work_grows_as_redis_documents() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn in_a_script_work_grows_as_redis_documents() {
     sweep(Way::InScript);
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn in_a_transaction_work_grows_as_redis_documents() {
     sweep(Way::InTransaction);
 }

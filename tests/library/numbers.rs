@@ -21,6 +21,7 @@ fn use_server(server: &mut Server, what: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn every_value_that_config_set_accepts_can_be_worked_with() {
     let mut server = Server::start(Options::shards(2));
     let mut control = server.client();

@@ -73,6 +73,7 @@ fn fill_with_large_collections(primary: &Server) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn collections_larger_than_any_value_are_copied_once_whatever_happens_to_the_link() {
     let Some(primary) = redis_primary(&["--repl-diskless-sync-delay", "0"]) else { return };
     fill_with_large_collections(&primary);
@@ -183,6 +184,7 @@ fn a_million_keys_of_all_types_are_followed_under_load() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_stop_goes_on_where_it_was_and_a_crash_starts_over() {
     let Some(primary) = redis_primary(&["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"])
     else {

@@ -159,6 +159,7 @@ fn a_redis_cluster_moves_in_and_back_through_failovers_and_reshardings() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_valkey_cluster_moves_in_and_back_through_failovers_and_reshardings() {
     there_and_back(Options::valkey_9(), NOT_IN_VALKEY);
 }

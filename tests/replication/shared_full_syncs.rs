@@ -72,6 +72,7 @@ fn replicas_that_start_together_are_read_one_copy() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_replica_that_is_stuck_does_not_hold_up_one_that_shares_its_copy() {
     let (primary, replicas) = nodes(2);
     let [stuck, other] = &replicas[..] else { panic!("two of them") };

@@ -316,6 +316,7 @@ fn programs_say_what_is_wrong_and_end() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_cluster_and_its_etcd_speak_tls() {
     if !installed("etcd") {
         return;

@@ -195,6 +195,7 @@ fn each_round_of_a_comparison_has_other_keys_and_both_sides_the_same() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn scenarios_run_by_name_and_by_their_links() {
     let folder = haypile_tests::repository().join("bench-harness");
     let script = |name: &str, words: &[&str]| {

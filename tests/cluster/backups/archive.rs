@@ -103,6 +103,7 @@ fn the_moments_of_a_node_that_dies_with_the_archive_are_kept() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn old_moments_expire_by_the_clocks_of_most_nodes() {
     const DAY: u64 = 86_400;
     let (clocks, (dir, place)) = ([0; 3].map(Clock::ahead_by), location());

@@ -118,6 +118,7 @@ fn what_a_link_has_sent_before_a_reset_is_not_taken_from_the_commands_of_clients
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_node_that_falls_silent_and_comes_back_is_among_the_events() {
     let mut cluster = Cluster::three(&["--cluster-rebalance", "yes"]);
     let mut client = cluster.nodes[0].client();

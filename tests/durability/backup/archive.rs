@@ -539,6 +539,7 @@ fn peak_mib(server: &Server) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn the_first_start_does_not_keep_all_transactions_since_the_base_in_memory() {
     const LOG_MIB: u64 = 256;
     let place = temporary();

@@ -231,6 +231,7 @@ fn transfers_that_fall_silent_or_are_cut_go_on_where_they_were() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_transfer_may_take_more_than_thirty_seconds() {
     let trickling = Fault::Trickles(Duration::from_secs(32));
     let (up, down) = (Store::start(), Store::start());
@@ -445,6 +446,7 @@ fn an_upload_that_a_stop_a_kill_or_a_failure_has_cut_off_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_store_that_stays_busy_shows_everywhere_and_is_logged_once_and_one_that_hangs_holds_up_no_stop() {
     let store = Store::start();
     let mut server = Server::start(options(&store, ARCHIVE, &[]));

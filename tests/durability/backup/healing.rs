@@ -108,6 +108,7 @@ fn more_than_fits_into_memory_is_healed_while_clients_write() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_shard_flushes_while_the_download_is_stuck() {
     let store = Store::start();
     let options = super::faults::options(&store, "s3://bucket/node", &[]);

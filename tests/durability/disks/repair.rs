@@ -101,6 +101,7 @@ fn a_replica_that_has_more_than_another_gave_back_drops_it_only_by_force() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_slow_copy_from_a_replica_is_awaited_also_over_a_crash_and_no_slot_moves_meanwhile() {
     const KEYS: usize = 6000;
     let (Some([failing]), Some(others)) = (ext4([200]), in_memory([200, 400])) else { return };

@@ -96,6 +96,7 @@ fn a_service_moves_from_a_pika_into_a_cluster() {
 
 /// The writes that an election takes back come again, and no others.
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_service_moves_from_a_pika_into_a_cluster_that_loses_writes() {
     // What such a command has taken from one key may be gone from the other one. Then it is refused.
     moves("async", |line| !["flushdb", "rpoplpush", "sunionstore"].iter().any(|name| line.starts_with(name)));
