@@ -1,5 +1,5 @@
-//! The Debian package on a copy of this machine's system, which nothing else sees: installed, upgraded while clients
-//! write, removed and purged.
+//! The Debian package on a copy of this machine's system, which nothing else sees: that of an earlier release is
+//! installed, upgraded while clients write, removed and purged.
 
 use haypile_tests::harness::{Client, Value, haypile_binary, installed};
 use haypile_tests::{args, repository};
@@ -197,10 +197,14 @@ fn a_package_serves_is_upgraded_under_load_and_goes() {
         return;
     }
     let packages = TempDir::new().expect("the temporary directory is writable");
-    let make = repository().join(".ci/deb");
-    for revision in ["1", "2"] {
-        let mut made = Command::new(&make);
-        made.arg(haypile_binary()).arg(packages.path()).args(["--fast", "--deb-revision", revision]);
+    let (release, earlier) = ("a334729d", TempDir::new().expect("the temporary directory is writable"));
+    let unpack = ["-c", r#"git archive "$0" | tar -x -C "$1""#, release];
+    run(Command::new("sh").args(unpack).arg(earlier.path()).current_dir(repository()));
+    for (revision, source, program) in
+        [("1", earlier.path(), haypile_tests::old::program(release)), ("2", repository(), haypile_binary())]
+    {
+        let mut made = Command::new(source.join(".ci/deb"));
+        made.arg(program).arg(packages.path()).args(["--fast", "--deb-revision", revision]);
         run(&mut made);
     }
     // A shell that waits for its last command also collects the processes whose parents have ended.
