@@ -91,7 +91,6 @@ yardstick: build-tools test-tools
 
 # A million inputs for everything that reads bytes of others.
 fuzz: build-tools
-	@command -v cargo-fuzz >/dev/null || env -u CARGO_TARGET_DIR cargo install cargo-fuzz --locked --quiet
 	@tests/fuzz/run
 
 .PHONY: dist test-dist audit branch-counts dist-tools rust-tools
