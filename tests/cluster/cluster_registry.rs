@@ -182,7 +182,10 @@ fn a_node_keeps_data_without_which_its_cluster_has_begun() {
     node.kill9();
     node.restart();
     eventually("it takes no part", || !registry.status().0.contains(&node.address().to_string()));
-    let said = node.client().must(&args!["HAYPILE-CLUSTER", "\"Has\""]);
+    // It has left the registry before its restart, and answers clients sooner than its cluster.
+    let ask = || node.client().must(&args!["HAYPILE-CLUSTER", "\"Has\""]);
+    eventually("it has started", || !ask().error_text().contains("this node is starting"));
+    let said = ask();
     let said: serde_json::Value = serde_json::from_slice(said.bytes().expect("text")).expect("it is JSON");
     let positions = said["Has"][1]["positions"].as_array().expect("a list");
     assert!(positions.iter().any(|at| at[2].as_u64() > Some(0)), "its data is gone: {said}");

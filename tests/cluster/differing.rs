@@ -155,6 +155,8 @@ fn a_replica_that_has_drifted_is_reported_until_the_operator_has_it_copied() {
     replica.kill9();
     for node in [&mut primary, &mut replica] {
         node.restart();
+        // The replication thread reads the results while the cores already answer.
+        eventually("it has recalled the results", || field(node, "differing_slots") != "0");
         assert_eq!(field(node, "differing_slot_list"), slot.to_string());
         assert!(metrics(node).contains("\nhaypile_differing_slots 1\n"));
         assert!(admin_page(node, "/api/now").contains("from another copy"));

@@ -168,6 +168,8 @@ fn binlog_says_when_the_archive_of_a_cluster_lacks_changes() {
     refused(haypile(&format!("binlog {place}")), "the archive lacks changes between");
     let since = await_archived(&place);
     assert_eq!(cluster.nodes[0].client().ask("SET later 1"), Value::ok());
+    // A cut gets its time after its pause, so the first one may lack a write that has waited for that pause.
+    await_archived(&place);
     await_archived(&place);
     assert_eq!(lines_with("\"later\"", &format!("{place} --since {since}")).len(), 1);
 }
