@@ -191,6 +191,10 @@ fn begin_cluster(node: &mut Server, url: &str) {
     let (said, has_begun) = tool(url, "elect --accept-loss --yes");
     assert!(has_begun, "{said}");
     eventually("it serves", || node.client().ask("GET key") == Value::bulk("value"));
+    // They lose their slots first. A backup from in between has tables without slots, which `elect` takes for missing.
+    eventually("the unused databases of a single node are removed", || {
+        node.client().ask("PKCLUSTER INFO TABLE").said().matches("table_id:").count() == 1
+    });
 }
 
 /// Programs find their keys only if they get the answer under which they wrote them.
