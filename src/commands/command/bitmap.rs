@@ -284,15 +284,11 @@ fn folded(mut result: Vec<u8>, values: &[Blob], combine: impl Fn(u8, u8) -> u8) 
 
 fn bitop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let operation = Operation::parse(args.get(1), args.len() - 3)?;
-    let mut values = Vec::new();
     tx.note_misses(true);
-    for at in 3..args.len() {
-        let key = tx.key(args.get(at));
-        values.push(match string_row(tx, key)? {
-            Some(row) => string::read(tx, key, &row)?,
-            None => Blob::EMPTY,
-        });
-    }
+    let values = tx.map_together(args.iter(3), |tx, name| {
+        let key = tx.key(name);
+        string_row(tx, key)?.map_or(Ok(Blob::EMPTY), |row| string::read(tx, key, &row))
+    })?;
     tx.note_misses(false);
     let result = operation.of(&values);
     let to = tx.key(args.get(2));

@@ -1,6 +1,7 @@
 //! Tests that one run of a command asks for all the rows or elements that it lacks.
 
 use super::tests::{Server, find};
+use crate::program::block::Block;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::resp::testing::Words;
@@ -64,6 +65,11 @@ fn one_run_names_all_misses() {
         "EXISTS a h b c",
         "DEL a h b c",
         "MSETNX a 1 b 2 c 3",
+        "SINTER a s b c",
+        "SUNIONSTORE s a b c",
+        "ZUNION 4 a z b c",
+        "PFCOUNT a b c",
+        "BITOP OR a a b c",
         "HMGET h a b c",
         "HSET h a 1 b 2 c 3",
         "HDEL h a b c",
@@ -86,6 +92,26 @@ fn one_run_names_all_misses() {
     server.int("SETRANGE long 99999 x", 100_000);
     assert_eq!(misses(&mut server, "GET long"), 7);
     assert_eq!(misses(&mut server, "RENAME long other"), 7);
+}
+
+#[test]
+fn one_run_of_a_transaction_names_the_misses_of_its_commands() {
+    let mut server = Server::default();
+    (0..200).for_each(|at| server.int(&format!("SADD s {at}"), 1));
+    let mut misses = |lines: &[&str]| {
+        let mut block = Block::new(TableId(0), &[]);
+        for words in lines.iter().map(|line| Words::new(line)) {
+            block.push(find(&words), TableId(0), &words.args());
+        }
+        let mut source = OnlyRows { memory: &mut server.memory, missed: BTreeSet::new() };
+        let done = block.command().execute(&mut source, scope(), &block.args().args());
+        assert!(matches!(done.reply, Err(Stop::Cold)) && done.effects.is_empty(), "{lines:?}");
+        source.missed.len()
+    };
+    assert_eq!(misses(&["INCR a", "INCR s", "HSET b f v", "SADD s m", "GET a"]), 3);
+    assert_eq!(misses(&["GET a", "OBJECT IDLETIME b", "GET b"]), 1);
+    let reads: Vec<String> = (0..1000).map(|at| format!("GET {at}")).collect();
+    assert_eq!(misses(&reads.iter().map(String::as_str).collect::<Vec<_>>()), 129);
 }
 
 #[test]

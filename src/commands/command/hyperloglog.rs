@@ -153,13 +153,14 @@ struct Union {
 /// The union of all keys; missing keys count as empty.
 fn union(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Union, Stop> {
     let mut union = Union::default();
-    for name in args.iter(1) {
+    tx.for_each_together(args.iter(1), |tx, name| {
         tx.spend(STEPS_PER_SKETCH)?;
         if let Some((_, sketch)) = read(tx, tx.key(name))? {
             union.registers.merge(&sketch.registers()?);
             union.dense |= sketch.encoding() == Encoding::Dense;
         }
-    }
+        Ok(())
+    })?;
     Ok(union)
 }
 

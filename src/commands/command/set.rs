@@ -287,16 +287,14 @@ fn load_all<'k>(
     tx: &mut Tx<'_>,
     names: impl Iterator<Item = &'k [u8]>,
 ) -> Result<Vec<Option<Set<'k>>>, Stop> {
-    let mut sets = Vec::new();
-    for name in names {
+    tx.map_together(names, |tx, name| {
         let key: KeyRef<'k> = tx.key(name);
         let set = Set::load(tx, key)?;
         if let Some(set) = &set {
             spend_reading(tx, set.len()?)?;
         }
-        sets.push(set);
-    }
-    Ok(sets)
+        Ok(set)
+    })
 }
 
 /// Keeps those of the members that a set has, or with `is_member` false those that it lacks.

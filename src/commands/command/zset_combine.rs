@@ -162,14 +162,12 @@ struct Source<'k> {
 }
 
 fn load<'k>(tx: &mut Tx<'_>, args: &Args<'k>, keys: Range<usize>) -> Result<Vec<Source<'k>>, Stop> {
-    let mut sources = Vec::with_capacity(keys.len());
-    for at in keys {
+    tx.map_together(keys, |tx, at| {
         let members = Members::load(tx, tx.key(args.get(at)))?;
         let len = members.len()?;
         spend_reading(tx, len)?;
-        sources.push(Source { members, len, weight: 1.0 });
-    }
-    Ok(sources)
+        Ok(Source { members, len, weight: 1.0 })
+    })
 }
 
 /// How to combine the scores of a member that several sets have.

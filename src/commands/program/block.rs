@@ -354,36 +354,51 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 /// Runs the commands one after the other. One that fails changes nothing, and the others run all the same.
+///
+/// After a miss the next commands are tried too, so that what they lack is read from disk at the same time.
 fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
+    const ARGS_AFTER_MISS_MAX: usize = 256;
     let _known = server_queries::KnownAnswers::new(&args.get(1)[9..]);
     let Scope { table: main, now_ms, ignore_expiry, .. } = tx.scope;
     (tx.scope.beyond, tx.in_block, tx.may_distribute) = (beyond(args), true, may_distribute(args));
-    let mut replies = Vec::new();
-    for item in items(args) {
-        tx.scope.table = item.table;
-        let look_ups = std::mem::take(&mut tx.look_ups);
-        tx.note_misses(item.command.spec.has(flag::READONLY | flag::ANSWERS_TOO));
-        let ran = tx.attempt(|tx| {
-            if !matches!(item.command.spec.keys, Keys::None | Keys::Span { .. }) {
-                item.command.spec.keys.of(&item.args)?;
+    let mut args_after_miss = None;
+    let replies = tx.map_together(items(args), |tx, item| {
+        if let Some(count) = &mut args_after_miss {
+            // A script could log or loop, because an earlier command has not run. OBJECT would later report uses of
+            // its key that only this run has made.
+            let ends_tries =
+                item.command.spec.group == Group::Scripting || item.command.spec.name.starts_with("object");
+            *count += if ends_tries { ARGS_AFTER_MISS_MAX + 1 } else { item.args.len() };
+            if *count > ARGS_AFTER_MISS_MAX {
+                return Err(Stop::Cold);
             }
-            (item.command.run)(tx, &item.args)
-        });
-        let own = item.command.spec.counted(tx.look_ups);
-        tx.look_ups = look_ups.and(own);
-        replies.push(match ran {
-            // A blocking command does not wait here: that would hold up every client that needs one of the
-            // block's keys.
-            Ok(Reply::Blocked(blocked)) => blocked.at_once,
-            Ok(reply) => reply,
-            Err(Stop::Client(error)) => Reply::Error(error),
-            Err(stop) => return Err(stop),
-        });
-    }
+        }
+        run_one(tx, &item).inspect_err(|_| args_after_miss = args_after_miss.or(Some(0)))
+    })?;
     (tx.scope.table, tx.scope.now_ms, tx.scope.ignore_expiry) = (main, now_ms, ignore_expiry);
     tx.check_latches()?;
     reads::check(tx)?;
     Ok(replies)
+}
+
+fn run_one(tx: &mut Tx<'_>, item: &Item<'_>) -> Result<Reply, Stop> {
+    tx.scope.table = item.table;
+    let look_ups = std::mem::take(&mut tx.look_ups);
+    tx.note_misses(item.command.spec.has(flag::READONLY | flag::ANSWERS_TOO));
+    let ran = tx.attempt(|tx| {
+        if !matches!(item.command.spec.keys, Keys::None | Keys::Span { .. }) {
+            item.command.spec.keys.of(&item.args)?;
+        }
+        (item.command.run)(tx, &item.args)
+    });
+    let own = item.command.spec.counted(tx.look_ups);
+    tx.look_ups = look_ups.and(own);
+    match ran {
+        // A blocking command does not wait here: that would hold up every client that needs one of the block's keys.
+        Ok(Reply::Blocked(blocked)) => Ok(blocked.at_once),
+        Err(Stop::Client(error)) => Ok(Reply::Error(error)),
+        ran => ran,
+    }
 }
 
 fn has_changed(tx: &mut Tx<'_>, table: TableId, name: &[u8], mark: Mark) -> Result<bool, Stop> {

@@ -100,11 +100,14 @@ impl Wanted {
         Wanted(vec![Want::Elements { range: Box::new(range.clone()), elements_max, bytes_max }])
     }
 
-    /// Adds to `all` what it does not want yet.
+    /// Adds to `all` what it does not want yet. Ranges may be large, so all but a few are left to the next run.
     pub fn add_to(self, all: &mut Option<Wanted>) {
+        const RANGES_MAX: usize = 8;
         let Some(Wanted(all)) = all else { return *all = Some(self) };
+        let is_range = |want: &&Want| matches!(want, Want::Elements { .. });
         for want in self.0 {
-            if !all.contains(&want) {
+            let has_room = !is_range(&&want) || all.iter().filter(is_range).count() < RANGES_MAX;
+            if has_room && !all.contains(&want) {
                 all.push(want);
             }
         }

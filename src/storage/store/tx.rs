@@ -483,14 +483,14 @@ impl<'s> Tx<'s> {
         self.changes.put_element(life, sub, value, is_new);
     }
 
-    /// Runs `work`, and rolls back its changes if it fails with a client error. Lookup counts and the random
-    /// number generator are not rolled back.
+    /// Runs `work`, and rolls back its changes if it fails with a client error or a miss. Lookup counts and the
+    /// random number generator are not rolled back.
     pub fn attempt<T>(&mut self, work: impl FnOnce(&mut Tx<'s>) -> Result<T, Stop>) -> Result<T, Stop> {
         let savepoint = self.savepoint();
         let done = work(self);
         match done {
             Ok(_) => self.keep(savepoint),
-            Err(Stop::Client(_)) => self.undo_to(savepoint),
+            Err(Stop::Client(_) | Stop::Cold) => self.undo_to(savepoint),
             // The whole command is discarded anyway.
             Err(_) => {}
         }
