@@ -11,7 +11,7 @@ use crate::first_use::blocked_numbers;
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
-use crate::registry::Found;
+use crate::registry::{Found, is_login_refused};
 use crate::tolerance::Tolerances;
 use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
 use dial::client::Failure;
@@ -48,9 +48,10 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
             && entries.iter().filter(|(_, other)| other.address == *address).count() > 1;
         let reply = server_of(entry, &of.access)?.ask_once(ANSWER_WAIT, &["PING"]);
         // The built-in registry has taken this login, so the other nodes cannot log in where it is refused.
-        let is_refusal = |why: &str| why.contains("NOAUTH") || why.contains("WRONGPASS");
-        if !registry.nodes().is_empty() && matches!(&reply, Err(Failure::Refused(why)) if is_refusal(why)) {
-            locked_out.insert(id);
+        if !registry.nodes().is_empty()
+            && matches!(&reply, Err(Failure::Refused(why)) if is_login_refused(why))
+        {
+            locked_out.insert(id.as_str());
         }
         nodes.insert(id.clone(), (address.clone(), !is_replaced && !matches!(reply, Err(Failure::Lost(_)))));
     }
@@ -86,11 +87,8 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
             reports
                 .push(format!("{} has another password than the others, and does not count", nodes[*id].0));
         }
-        let mut counted = nodes.clone();
-        counted
-            .iter_mut()
-            .for_each(|(id, (_, is_up))| *is_up &= !locked_out.contains(id) && !silent.contains_key(id));
-        reports.extend(tolerances(&found, map, &counted, !registry.nodes().is_empty())?);
+        let is_out = |id: &str| locked_out.contains(id) || silent.contains_key(id);
+        reports.extend(tolerances(&found, map, &nodes, is_out, !registry.nodes().is_empty())?);
     }
     reports.extend(ages(&nodes, &findings));
     let damaged =
@@ -103,14 +101,16 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     Ok((text, all_served && damage.is_empty()))
 }
 
-/// How many nodes and racks may fail now.
+/// How many nodes and racks may fail now. `is_out`: a node does not count, even if it answers.
 fn tolerances(
     found: &BTreeMap<String, Found>,
     map: &Map,
     nodes: &BTreeMap<String, Node>,
+    is_out: impl Fn(&str) -> bool,
     is_built_in: bool,
 ) -> Result<Vec<String>, String> {
-    let all = Tolerances::of(found, map, |id| nodes.get(id).is_some_and(|(_, answers)| *answers))?;
+    let is_up = |id: &str| nodes.get(id).is_some_and(|(_, answers)| *answers) && !is_out(id);
+    let all = Tolerances::of(found, map, is_up)?;
     let mut lines = Vec::from_iter(awaited_upgrades(found)?.filter(|_| is_built_in));
     for (address, _) in lossy(found)?.into_iter().filter_map(|id| nodes.get(id)) {
         lines.push(format!("{address} may have lost writes, and does not count until it has caught up"));

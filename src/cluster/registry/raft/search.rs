@@ -4,6 +4,7 @@
 
 use super::links::{Links, Moved};
 use super::{Id, LEADER_PAUSE, NodeFacts, RegistryRequest, RegistryResponse};
+use crate::registry::is_login_refused;
 use crate::registry::voters::{NO_QUORUM, Voters};
 use openraft::LogId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,7 +107,7 @@ impl Search {
                 self.heard.values().filter_map(|of| Some(&**of.as_ref().err()?)).collect();
             return match failed.is_empty() {
                 true => "the nodes that keep the registry have no leader yet".to_owned(),
-                false if failed.iter().any(|why| why.contains("WRONGPASS") || why.contains("NOAUTH")) => {
+                false if failed.iter().any(|why| is_login_refused(why)) => {
                     format!("no leader of the registry answers: {}", failed.join("; "))
                 }
                 false => format!(
