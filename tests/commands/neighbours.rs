@@ -108,6 +108,27 @@ fn others_are_served_in_the_middle_of_a_slow_pipeline() {
     assert_eq!(quiet.info("long_commands"), 0, "others always pass a command on the pool");
 }
 
+/// With the pool stopped, a command that is answered has run on the core.
+#[test]
+fn a_long_transaction_and_a_large_reply_leave_the_core_to_others() {
+    const COUNT: usize = 20_000;
+    let server = Server::start(Options::shards(1));
+    let (mut busy, mut quiet) = (server.client(), server.client());
+    assert_eq!(quiet.ask("SET quiet 0"), Value::ok());
+    assert_eq!(busy.ask("MULTI"), Value::ok());
+    each(&mut busy, 0..COUNT, |item| args!["RPUSH", "list", item.to_string()]);
+    for command in [args!["EXEC"], args!["LRANGE", "list", "0", "-1"]] {
+        let Some(stopped) = Stopped::these(threads(&server, "cold")) else { return };
+        busy.send(&command).expect("it is connected");
+        (0..1000).for_each(|_| assert!(quiet.ask("INCR quiet").int().is_some()));
+        busy.tcp().set_nonblocking(true).expect("a socket");
+        assert!(busy.tcp().peek(&mut [0]).is_err(), "it has held up the core");
+        busy.tcp().set_nonblocking(false).expect("a socket");
+        drop(stopped);
+        assert_eq!(busy.read().expect("a reply").items().len(), COUNT);
+    }
+}
+
 #[test]
 fn a_slow_pipeline_runs_to_its_end_after_its_client_has_closed() {
     let server = Server::start(Options::shards(1));
