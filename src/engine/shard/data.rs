@@ -125,11 +125,14 @@ impl Data {
 
     /// Gives the caches of `hot` what the block cache leaves of its line of the budget, which is twice as large as theirs.
     pub(crate) fn share_cache_memory(&mut self) {
-        let lines = 1.0 + 2.0 * (1.0 - self.store.block_cache_share());
+        let block_lines = 2.0 * self.store.block_cache_share();
+        let of_lines = |lines: f64| (self.cache_line_bytes as f64 * lines) as u64;
         let uses_bytes = self.hot.uses.as_ref().map_or(0, |uses| uses.bytes() as u64);
-        let mut bytes = (self.cache_line_bytes as f64 * lines) as u64 - uses_bytes;
+        let mut bytes = of_lines(3.0 - block_lines) - uses_bytes;
         if let Some(resident_limit) = &mut self.resident_limit {
-            bytes = resident_limit.allowed_bytes(bytes, self.hot.cache_bytes(), resident_bytes);
+            // Writes alone fill only the block cache, and leave the most free pages behind.
+            let used_bytes = self.hot.cache_bytes() + of_lines(block_lines);
+            bytes = resident_limit.allowed_bytes(bytes, used_bytes, resident_bytes);
         }
         self.hot.set_cache_max_bytes(bytes);
     }
