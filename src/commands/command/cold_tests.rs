@@ -1,9 +1,10 @@
 //! Tests that one run of a command asks for all the rows or elements that it lacks.
 
+use super::KeyCommand;
 use super::tests::{Server, find};
-use crate::program::block::Block;
 use bytes::Bytes;
 use haypile_base::error::Stop;
+use haypile_base::resp::args::Args;
 use haypile_base::resp::testing::Words;
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::row::{Row, Version};
@@ -43,13 +44,16 @@ impl Source for OnlyRows<'_> {
     }
 }
 
-/// Number of distinct misses in one run, which must stop as cold.
 fn misses(server: &mut Server, line: &str) -> usize {
     let words = Words::new(line);
+    misses_of(server, find(&words), &words.args()).expect(line)
+}
+
+/// Number of distinct misses in one run. None unless it stops as cold, without effects.
+pub(crate) fn misses_of(server: &mut Server, command: &'static KeyCommand, args: &Args<'_>) -> Option<usize> {
     let mut source = OnlyRows { memory: &mut server.memory, missed: BTreeSet::new() };
-    let done = find(&words).execute(&mut source, scope(), &words.args());
-    assert!(matches!(done.reply, Err(Stop::Cold)) && done.effects.is_empty(), "{line}");
-    source.missed.len()
+    let done = command.execute(&mut source, scope(), args);
+    (matches!(done.reply, Err(Stop::Cold)) && done.effects.is_empty()).then_some(source.missed.len())
 }
 
 #[test]
@@ -92,26 +96,6 @@ fn one_run_names_all_misses() {
     server.int("SETRANGE long 99999 x", 100_000);
     assert_eq!(misses(&mut server, "GET long"), 7);
     assert_eq!(misses(&mut server, "RENAME long other"), 7);
-}
-
-#[test]
-fn one_run_of_a_transaction_names_the_misses_of_its_commands() {
-    let mut server = Server::default();
-    (0..200).for_each(|at| server.int(&format!("SADD s {at}"), 1));
-    let mut misses = |lines: &[&str]| {
-        let mut block = Block::new(TableId(0), &[]);
-        for words in lines.iter().map(|line| Words::new(line)) {
-            block.push(find(&words), TableId(0), &words.args());
-        }
-        let mut source = OnlyRows { memory: &mut server.memory, missed: BTreeSet::new() };
-        let done = block.command().execute(&mut source, scope(), &block.args().args());
-        assert!(matches!(done.reply, Err(Stop::Cold)) && done.effects.is_empty(), "{lines:?}");
-        source.missed.len()
-    };
-    assert_eq!(misses(&["INCR a", "INCR s", "HSET b f v", "SADD s m", "GET a"]), 3);
-    assert_eq!(misses(&["GET a", "OBJECT IDLETIME b", "GET b"]), 1);
-    let reads: Vec<String> = (0..1000).map(|at| format!("GET {at}")).collect();
-    assert_eq!(misses(&reads.iter().map(String::as_str).collect::<Vec<_>>()), 129);
 }
 
 #[test]

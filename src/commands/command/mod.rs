@@ -23,7 +23,7 @@ pub mod bitmap;
 pub mod bloom;
 pub mod codis;
 #[cfg(test)]
-mod cold_tests;
+pub(crate) mod cold_tests;
 mod compare;
 mod draws;
 pub mod dump;

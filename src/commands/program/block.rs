@@ -414,6 +414,7 @@ fn has_changed(tx: &mut Tx<'_>, table: TableId, name: &[u8], mark: Mark) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::cold_tests::misses_of;
     use crate::command::tests::{Server, find};
     use haypile_base::resp::testing::Words;
     use haypile_storage::store::tx::LastChange;
@@ -427,6 +428,23 @@ mod tests {
         let (command, args) = (block.command(), block.args().args());
         let run = |tx: &mut Tx<'_>| (command.run)(tx, &args);
         server.memory.run(server.scope, run).0.expect("memory answers everything")
+    }
+
+    #[test]
+    fn one_run_names_the_misses_of_several_commands() {
+        let mut server = Server::default();
+        (0..200).for_each(|at| server.int(&format!("SADD s {at}"), 1));
+        let mut misses = |lines: &[&str]| {
+            let mut block = Block::new(TableId(0), &[]);
+            for words in lines.iter().map(|line| Words::new(line)) {
+                block.push(find(&words), TableId(0), &words.args());
+            }
+            misses_of(&mut server, block.command(), &block.args().args())
+        };
+        assert_eq!(misses(&["INCR a", "INCR s", "HSET b f v", "SADD s m", "GET a"]), Some(3));
+        assert_eq!(misses(&["GET a", "OBJECT IDLETIME b", "GET b"]), Some(1));
+        let reads: Vec<String> = (0..1000).map(|at| format!("GET {at}")).collect();
+        assert_eq!(misses(&reads.iter().map(String::as_str).collect::<Vec<_>>()), Some(129));
     }
 
     #[test]
