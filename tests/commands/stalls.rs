@@ -3,9 +3,11 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::old::succeeds;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -96,6 +98,21 @@ fn compactions_come_only_a_little_after_other_programs() {
     for thread in compacting(&server) {
         assert_eq!(niceness(thread), (own + 5).min(19));
     }
+}
+
+/// With `mq-deadline` or `bfq`, a thread of the idle class waits for as long as clients read from the disk.
+#[test]
+fn compactions_do_not_wait_for_an_idle_disk() {
+    let under = ["env", "HAYPILE_KNOBS=flush-bytes=50000"].map(String::from).into();
+    let server = Server::start(Options { under, ..Options::shards(1) });
+    let mut client = server.client();
+    // RocksDB sets the priority of a thread when that takes a job, and level 0 has no room for so many files.
+    while client.info("memtable_switches") < 70 {
+        took(&mut client, &args!["SET", "key", random_value(60_000)]);
+    }
+    let class = |thread: libc::pid_t| succeeds(Command::new("ionice").args(["-p", &thread.to_string()]));
+    let is_idle = |thread| class(thread).starts_with("idle");
+    assert_eq!(compacting(&server).into_iter().any(is_idle), is_idle(server.pid() as libc::pid_t));
 }
 
 #[test]

@@ -33,13 +33,13 @@ pub struct SharedMemory {
 
 impl SharedMemory {
     /// `block_cache_bytes` is the cache's line of the memory budget: see `block_cache.rs`.
-    /// `compaction_threads` have the niceness of the caller's thread, and low IO priority.
+    /// `compaction_threads` have the niceness of the caller's thread, from which Linux derives their I/O priority.
+    /// RocksDB's own way to lower that is the idle class, which gets next to nothing of a disk that is being read.
     pub fn new(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, StoreError> {
         let blocks = Arc::new(BlockCache::new(block_cache_bytes));
         let mut env = Env::new().map_err(StoreError::of("RocksDB environment"))?;
         let compactions = c_int::try_from(compaction_threads.clamp(1, 64)).expect("at most 64");
         env.set_low_priority_background_threads(compactions);
-        env.lower_thread_pool_io_priority();
         Ok(SharedMemory { blocks, env, jobs: compactions })
     }
 
