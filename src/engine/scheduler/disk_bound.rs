@@ -142,6 +142,15 @@ impl DiskBound {
         self.short_since_ms.map(|since| monotonic_ms - since)
     }
 
+    /// A bound at which writes have waited for a third of the time after which they are refused.
+    pub(crate) fn long_awaited(&self, monotonic_ms: u64) -> Option<(Bounded, u64)> {
+        let waited_ms = |of: Bounded| match of {
+            Some(table) => self.table_ceilings.get(&table)?.reached_for_ms(monotonic_ms),
+            None => self.short_for_ms(monotonic_ms),
+        };
+        self.limits().find(|(of, _)| waited_ms(*of) >= Some(ROOM_WAIT_MS / 3))
+    }
+
     pub(crate) fn room(&self, monotonic_ms: u64) -> Room {
         match self.short_for_ms(monotonic_ms) {
             None => Room::Enough,
@@ -269,6 +278,18 @@ mod tests {
             bound.update(using(peak_mib, &[]), false, now_ms);
             assert_eq!(bound.room(now_ms), room, "{peak_mib} MiB");
         }
+    }
+
+    #[test]
+    fn a_long_wait_for_room_names_its_bound() {
+        let (mut bound, table) = (bounded(), Some(TableId(2)));
+        let mut awaited = |peak_mib, table_mib, now_ms| {
+            bound.update(using(peak_mib, &[(table, table_mib, table_mib)]), false, now_ms);
+            bound.long_awaited(now_ms).map(|(of, _)| of)
+        };
+        assert_eq!([awaited(0, 100, 0), awaited(0, 110, 0), awaited(0, 115, 0)], [None; 3]);
+        assert_eq!([awaited(0, 115, 9_999), awaited(0, 115, 10_000)], [None, Some(table)]);
+        assert_eq!([awaited(1000, 100, 10_000), awaited(1000, 100, 20_000)], [None, Some(None)]);
     }
 
     #[test]

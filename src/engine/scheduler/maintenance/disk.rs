@@ -44,6 +44,7 @@ pub struct DiskSpace {
     next_flush_ms: u64,
     /// How many bytes of the last memtable have made one byte of its files.
     memory_per_file_byte: u64,
+    has_logged_wait: bool,
 }
 
 impl DiskSpace {
@@ -104,8 +105,27 @@ impl DiskSpace {
         if context.disk.has_bounds() {
             self.flush_if_useful(shard, flusher, context);
             self.compact_if_useful(shard, flusher, context);
+            self.log_long_wait(shard, flusher, context);
         }
         Ok(())
+    }
+
+    fn log_long_wait(&mut self, shard: &Shard, flusher: &Flusher, context: &Context) {
+        let awaited = context.disk.long_awaited(context.clock.monotonic_ms());
+        let was_logged = std::mem::replace(&mut self.has_logged_wait, awaited.is_some());
+        let Some((of, max_data_bytes)) = awaited.filter(|_| !was_logged) else { return };
+        let DataUse { bytes, file_bytes, evictable_bytes, unflushed_bytes, .. } = context.disk.data(of);
+        tracing::warn!(
+            shard = shard.id.0,
+            table = of.map(|table| table.0),
+            max_data_bytes,
+            data_bytes = bytes,
+            file_bytes,
+            evictable_bytes,
+            unflushed_bytes,
+            flush_waits_for = flusher.waits_for(),
+            "there is no room for writes below a bound on the disk"
+        );
     }
 
     /// Frequencies are counted without a bound too, since `redis-cli --hotkeys` asks for them.

@@ -163,6 +163,19 @@ impl Flusher {
         matches!(self.stage, Stage::Idle)
     }
 
+    /// For the log. None if no flush is under way, and one could begin.
+    pub(crate) fn waits_for(&self) -> Option<&'static str> {
+        Some(match (&self.stage, self.kept_for) {
+            (Stage::Idle, _) => return self.held.then_some("compactions"),
+            (Stage::Refused(_), _) => "disk space",
+            (Stage::Written(..), Some(KeptFor::Backup)) => "a backup",
+            (Stage::Written(..), Some(KeptFor::Repair)) => "a repair",
+            (Stage::Beginning | Stage::Written(..), _) => "the binlog",
+            (Stage::CheckingSpace | Stage::Writing(_), _) => "the disk",
+            (Stage::Ingesting(_), _) => "RocksDB",
+        })
+    }
+
     /// Asserts that the stage agrees with the shard's memtables and log.
     pub(crate) fn check(&self, shard: &Shard) {
         let Flusher { persisted, recovery_from, .. } = *self;
