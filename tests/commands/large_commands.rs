@@ -399,10 +399,7 @@ fn who_uses_other_keys_waits_for_no_long_command() {
             assert_eq!(short.ask(&format!("MSET key:{key} a other:{key} b")), Value::ok());
             assert_eq!(short.ask(&format!("MGET key:{key} other:{key}")).items().len(), 2);
         }
-        long.tcp().set_nonblocking(true).expect("a socket");
-        let answered = long.tcp().peek(&mut [0]);
-        long.tcp().set_nonblocking(false).expect("a socket");
-        assert!(answered.is_err(), "the others waited for the long command");
+        assert!(!long.has_reply(), "the others waited for the long command");
         assert_eq!(long.read().expect("an answer"), Value::Int(MEMBERS as i64));
         assert_eq!(wide.read().expect("an answer").items().len(), 2);
     }

@@ -121,9 +121,7 @@ fn a_long_transaction_and_a_large_reply_leave_the_core_to_others() {
         let Some(stopped) = Stopped::these(threads(&server, "cold")) else { return };
         busy.send(&command).expect("it is connected");
         (0..1000).for_each(|_| assert!(quiet.ask("INCR quiet").int().is_some()));
-        busy.tcp().set_nonblocking(true).expect("a socket");
-        assert!(busy.tcp().peek(&mut [0]).is_err(), "it has held up the core");
-        busy.tcp().set_nonblocking(false).expect("a socket");
+        assert!(!busy.has_reply(), "it has held up the core");
         drop(stopped);
         assert_eq!(busy.read().expect("a reply").items().len(), COUNT);
     }

@@ -15,6 +15,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_storage::store::row::Row;
 use haypile_storage::store::tx::{KeyMigration, KeyRef, Scope, Tx};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 /// The state of a watched key when WATCH was sent.
@@ -361,20 +362,19 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
     let _known = server_queries::KnownAnswers::new(&args.get(1)[9..]);
     let Scope { table: main, now_ms, ignore_expiry, .. } = tx.scope;
     (tx.scope.beyond, tx.in_block, tx.may_distribute) = (beyond(args), true, may_distribute(args));
-    let mut args_after_miss = None;
-    let replies = tx.map_together(items(args), |tx, item| {
-        if let Some(count) = &mut args_after_miss {
-            // A script could log or loop, because an earlier command has not run. OBJECT would later report uses of
-            // its key that only this run has made.
-            let ends_tries =
-                item.command.spec.group == Group::Scripting || item.command.spec.name.starts_with("object");
-            *count += if ends_tries { ARGS_AFTER_MISS_MAX + 1 } else { item.args.len() };
-            if *count > ARGS_AFTER_MISS_MAX {
-                return Err(Stop::Cold);
-            }
-        }
-        run_one(tx, &item).inspect_err(|_| args_after_miss = args_after_miss.or(Some(0)))
-    })?;
+    let (has_missed, mut args_after_miss) = (Cell::new(false), 0);
+    let mut is_tried = |item: &Item<'_>| {
+        args_after_miss += item.args.len();
+        // A script could log or loop, because an earlier command has not run. OBJECT would later report uses of its
+        // key that only this run has made.
+        let spec = &item.command.spec;
+        args_after_miss <= ARGS_AFTER_MISS_MAX
+            && spec.group != Group::Scripting
+            && !spec.name.starts_with("object")
+    };
+    let items = items(args).take_while(|item| !has_missed.get() || is_tried(item));
+    let replies =
+        tx.map_together(items, |tx, item| run_one(tx, &item).inspect_err(|_| has_missed.set(true)))?;
     (tx.scope.table, tx.scope.now_ms, tx.scope.ignore_expiry) = (main, now_ms, ignore_expiry);
     tx.check_latches()?;
     reads::check(tx)?;

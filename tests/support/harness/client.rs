@@ -112,6 +112,14 @@ impl Client {
         self.stream.get_ref()
     }
 
+    /// Whether a reply, or the end of the connection, has arrived and is not read yet.
+    pub fn has_reply(&self) -> bool {
+        self.tcp().set_nonblocking(true).expect("a socket");
+        let peeked = self.tcp().peek(&mut [0]);
+        self.tcp().set_nonblocking(false).expect("a socket");
+        peeked.is_ok() || !self.stream.buffer().is_empty()
+    }
+
     /// Sends nothing more, and can still read.
     pub fn end_writing(&mut self) -> io::Result<()> {
         self.stream.get_ref().shutdown(std::net::Shutdown::Write)
