@@ -304,3 +304,17 @@ fn a_pause_is_no_command() {
     assert_eq!(Step::sleep(0, 20).pause(), Some(Duration::from_millis(20)));
     assert_eq!(Step::new(0, args!["GET", "k"]).pause(), None);
 }
+
+/// Redis 7.0 made an intset of the few integers that stay. Random commands get there about once in 100,000.
+#[test]
+fn spop_does_not_make_a_set_an_intset_again() {
+    let Some(redis) = Options::redis_8() else { return };
+    let mut pair = Pair::of(Server::start(Options::shards(1)), redis);
+    let add =
+        args!["SADD", "set"].into_iter().chain((0..600).map(|member| member.to_string().into())).collect();
+    for command in [add, args!["SPOP", "set", "595"]] {
+        pair.ours.clients[0].must(&command);
+        pair.theirs.clients[0].must(&command);
+    }
+    assert_eq!(pair.step(&Step::new(0, args!["OBJECT", "ENCODING", "set"])), None);
+}

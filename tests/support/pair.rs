@@ -316,19 +316,7 @@ impl Pair {
         let mut ask = |name: &str, rest: &[Vec<u8>]| {
             self.theirs.ask(step.connection, name, &step.args[1], rest).int().expect("answered with a count")
         };
-        if ask("SADD", &bytes(&other)) != count || ask("SREM", &bytes(&mine)) != count {
-            return false;
-        }
-        // If few members stay, Redis has moved them to a new set, whose encoding the restored members must not
-        // have changed.
-        if step.args.len() > 2 && ask("SCARD", &[]) * 5 <= count {
-            let until = ask("PEXPIRETIME", &[]);
-            ask("SUNIONSTORE", &step.args[1..2]);
-            if until >= 0 {
-                ask("PEXPIREAT", &args![until.to_string()]);
-            }
-        }
-        true
+        ask("SADD", &bytes(&other)) == count && ask("SREM", &bytes(&mine)) == count
     }
 
     fn payloads(&mut self, ours: &Raw, theirs: &Raw) -> bool {

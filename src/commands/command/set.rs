@@ -100,9 +100,6 @@ const SET: Group = Group::Set;
 const ALL: Keys = Keys::Span { first: 1, last: -1, step: 1 };
 const READ: u32 = flag::READONLY;
 const WRITE: u32 = flag::WRITE;
-/// If SPOP leaves less than one member for this many that it takes, Redis moves the rest to a new set, which
-/// may be an intset again. Source: t_set.c of Redis 7.0.
-const STAYING_WEIGHT: u64 = 5;
 const COMBINING: &str = "O(N) in the sizes of the sets";
 
 const fn combining(name: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
@@ -205,9 +202,6 @@ fn spop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     };
     for member in &chosen {
         set.remove(tx, member)?;
-    }
-    if set.len()?.saturating_mul(STAYING_WEIGHT) <= count.unwrap_or(0) {
-        set.reset_encoding(tx)?;
     }
     set.save(tx)?;
     tx.notify(Classes::SET, "spop", tx.key(args.get(1)));
