@@ -317,7 +317,7 @@ impl Nodes {
 }
 
 /// Ends the load also when a test fails: its threads would wait for ever.
-struct Ends<'l>(&'l AtomicBool);
+pub struct Ends<'l>(pub &'l AtomicBool);
 
 impl Drop for Ends<'_> {
     fn drop(&mut self) {

@@ -1,6 +1,7 @@
 //! Nodes of a cluster with several cores: each core is the primary of as many slots, and monitoring a node does not
 //! keep its cores from writing.
 
+use crate::cluster_faults::Ends;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::{eventually, is_even, pk, take_writes};
@@ -162,15 +163,6 @@ fn count(address: SocketAddr, table: u32, ends: &AtomicBool) -> (usize, Duration
         sleep(Duration::from_millis(2));
     }
     (done, longest)
-}
-
-/// Ends the threads of a test, also of one that fails.
-struct Ends<'e>(&'e AtomicBool);
-
-impl Drop for Ends<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The nodes of a cluster are stopped and started one by one, also with another version, while clients write: none of
 //! them gets an error or waits for an election, and nothing is lost or doubled.
 
+use crate::cluster_faults::Ends;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::{Cluster, tool};
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
@@ -125,6 +126,19 @@ fn have_caught_up(nodes: &[Server]) -> bool {
     nodes.iter().all(has_caught_up)
 }
 
+fn replace(url: &str, nodes: &mut [Server], at: usize, program: Option<&Path>) {
+    if nodes[at].options.binary.is_some() {
+        empty(url, &nodes[at], &nodes[(at + 1) % nodes.len()]);
+        // The others learn it within half a second.
+        thread::sleep(Duration::from_secs(1));
+    }
+    nodes[at].terminate();
+    nodes[at].options.binary = program.map(Path::to_owned);
+    nodes[at].restart();
+    eventually("it copies again", || nodes::info_text(&nodes[at]).contains("slot_link0:"));
+    eventually("it has everything again", || have_caught_up(nodes));
+}
+
 /// Stops each node in turn and starts it with this program, while clients write.
 fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
     let load = Load {
@@ -134,7 +148,7 @@ fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
         ended: AtomicBool::new(false),
     };
     let counts = thread::scope(|scope| {
-        let load = &load;
+        let (load, ending) = (&load, Ends(&load.ended));
         let writers: Vec<_> = (0..4).map(|writer| scope.spawn(move || load.write(writer))).collect();
         let roaming = scope.spawn(move || load.roam());
         for program in programs {
@@ -144,21 +158,12 @@ fn replace_all(url: &str, nodes: &mut [Server], programs: &[Option<&Path>]) {
                 eventually("the writers have gone elsewhere", || {
                     load.used.iter().all(|node| node.load(Ordering::Relaxed) != at)
                 });
-                if nodes[at].options.binary.is_some() {
-                    empty(url, &nodes[at], &nodes[(at + 1) % nodes.len()]);
-                    // The others learn it within half a second.
-                    thread::sleep(Duration::from_secs(1));
-                }
-                nodes[at].terminate();
-                nodes[at].options.binary = program.map(Path::to_owned);
-                nodes[at].restart();
-                eventually("it copies again", || nodes::info_text(&nodes[at]).contains("slot_link0:"));
-                eventually("it has everything again", || have_caught_up(nodes));
+                replace(url, nodes, at, *program);
                 assert!(nodes.iter().all(|node| node.client().ask("DBSIZE").int() > Some(0)));
                 assert!(writers.iter().all(|writer| !writer.is_finished()), "a client got an error");
             }
         }
-        load.ended.store(true, Ordering::Relaxed);
+        drop(ending);
         let (written, longest) = roaming.join().expect("no write was refused");
         assert!(written > KEYS && longest < ANSWER_WAIT, "{written} writes, {longest:?} without an answer");
         let mut client = nodes[0].client();
@@ -218,19 +223,36 @@ fn a_cluster_with_its_own_registry_is_upgraded_and_then_gets_one_primary() {
     }
 }
 
+fn start_three(registry: &Registry, program: &Path) -> [Server; 3] {
+    let nodes =
+        [(); 3].map(|()| Server::start(Options { binary: Some(program.into()), ..registry.options() }));
+    eventually("every slot has a primary", || registry.status().1 == Some(0));
+    nodes
+}
+
+#[test]
+#[ignore = "builds earlier versions, which takes minutes"]
+fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
+    for old in ["01355c2d", "a334729d"].map(old::program) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let registry = Registry::start(dir.path());
+        replace_all(&registry.url, &mut start_three(&registry, &old), &[None, Some(&old)]);
+    }
+}
+
+/// That version fails some commands whose slots move, also among its own kind. So clients write between the steps.
 #[test]
 #[ignore = "builds an earlier version, which takes minutes"]
-fn a_cluster_is_upgraded_and_downgraded_node_by_node() {
-    let old = old::program(OLDEST);
-    let dir = tempfile::tempdir().expect("a directory");
+fn a_cluster_of_the_oldest_version_is_upgraded_and_downgraded() {
+    let (old, dir) = (old::program(OLDEST), tempfile::tempdir().expect("a directory"));
     let registry = Registry::start(dir.path());
-    let mut nodes: Vec<Server> = (0..3)
-        .map(|_| {
-            let mut options = registry.options();
-            options.binary = Some(old.clone());
-            Server::start(options)
-        })
-        .collect();
-    eventually("every slot has a primary", || registry.status().1 == Some(0));
-    replace_all(&registry.url, &mut nodes, &[None, Some(&old)]);
+    let mut nodes = start_three(&registry, &old);
+    let increments: Vec<_> = (0..KEYS).map(|key| args!["INCR", key.to_string()]).collect();
+    for step in 0..=6 {
+        let counts = nodes[step % 3].client().must_all(&increments);
+        assert!(counts.iter().all(|count| *count == Value::Int(step as i64 + 1)), "step {step}: {counts:?}");
+        if step < 6 {
+            replace(&registry.url, &mut nodes, step % 3, (step >= 3).then_some(&old));
+        }
+    }
 }

@@ -45,8 +45,13 @@ pub(super) async fn request_replication(
     let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
     let (config, protocol) = (cores.config(), PROTOCOL.to_string());
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
-    let words = ["HAYPILE-FOLLOW", &protocol, &own, ip, "together", "pages", "news"];
-    let mut said = primary.ask(&words[..words.len() - usize::from(!wants_side_messages)]).await?;
+    let mut words = vec!["HAYPILE-FOLLOW", &protocol, &own, ip, "together"];
+    words.extend(wants_side_messages.then_some("news"));
+    let mut said = primary.ask(&[&words[..], &["pages"]].concat()).await?;
+    if said.as_ref().is_err_and(|why| why == "ERR syntax error") {
+        // The first versions with extras refuse those that they do not know.
+        said = primary.ask(&words).await?;
+    }
     if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
         // A node of an older release uses the connection's address, and supports no extras.
         said = primary.ask(&words[..3]).await?;
