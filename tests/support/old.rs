@@ -56,7 +56,9 @@ pub fn program(release: &str) -> PathBuf {
     if main == "src/main.rs" {
         cargo.args(["--features", "rocksdb/snappy"]);
     }
-    succeeds(cargo.arg("--target-dir").arg(target).current_dir(source.path()));
+    // With the release's own .cargo/config.toml, cargo would build dependencies again, now and at the next `make`.
+    cargo.arg("--manifest-path").arg(source.path().join("Cargo.toml")).current_dir(today);
+    succeeds(cargo.arg("--target-dir").arg(target));
     program
 }
 
