@@ -68,6 +68,7 @@ named! {
     PageMembers ("page-members", 2..=16),
     DropLink ("drop-link", 100..=5_000),
     Preempt ("preempt", 2..=50),
+    SegmentNow ("segment-now", 2..=50),
 }
 
 named! {

@@ -49,6 +49,13 @@ fn time_jumps_and_a_machine_has_its_own() {
 }
 
 #[test]
+fn a_clock_wobbles_until_it_is_told_to_stop() {
+    let minutes = "on 1 'for _ in {1..30}; do date -u +%M; done' | sort -u";
+    let script = format!("sleep 600; order wobble 1 60000; {minutes}; order wobble 1 0; {minutes}");
+    assert_outcomes(&script, &["09\n10\n10"]);
+}
+
+#[test]
 fn the_seed_decides_the_order_of_processes() {
     let script = "for name in a b c; do on 1 \"echo -n $name\" & done; wait";
     let Some(orders) = outcomes(script) else { return };
@@ -115,6 +122,8 @@ fn what_a_cut_has_held_back_arrives_after_its_sender_is_gone() {
     );
     assert_outcomes(&script, &["first\nlate"]);
     assert_outcomes(&script.replace("order cut", "order hold"), &["first\nlate", "late\nfirst"]);
+    assert_outcomes(&script.replace("cut 1 0", "hold 1 0 1"), &["first\nlate"]);
+    assert_outcomes(&script.replace("cut 1 0", "reset 1 0 2"), &["first", "late\nfirst"]);
 }
 
 #[test]
@@ -124,6 +133,8 @@ fn a_wait_for_a_message_ends_when_it_is_logged() {
     let wait = |millis: u64| format!("{logs} & order await 1 {millis} awaited; date -u +%T; wait");
     assert_outcomes(&wait(60_000), &["00:00:20"]);
     assert_outcomes(&wait(15_000), &["00:00:15"]);
+    let of_any_machine = "{ order await 0 60000 late; date -u +%T; } &";
+    assert_outcomes(&format!("{of_any_machine} {}", wait(60_000)), &["00:00:20\n00:00:30"]);
 }
 
 #[test]

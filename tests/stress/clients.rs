@@ -3,6 +3,7 @@
 
 use crate::bank::{self, Bank};
 use crate::history::{Episode, History, Kind, LISTS, Operation, REPLICATED, SYNCED};
+use crate::machines::order;
 use crate::route::{Command, Connection, Route};
 use haypile_tests::args;
 use haypile_tests::filling::noise;
@@ -30,7 +31,7 @@ const PUSH_BOTH: &str =
 
 /// What a client can do, with its usual frequency. `Habits` leave some out, and favour others.
 type Action = fn(&mut Worker) -> io::Result<()>;
-const ACTIONS: [(u32, Action); 9] = [
+const ACTIONS: [(u32, Action); 11] = [
     (10, |worker| worker.use_lists(1)),
     (4, |worker| worker.use_lists(rand::random_range(2..12))),
     (3, Worker::confirm),
@@ -40,6 +41,8 @@ const ACTIONS: [(u32, Action); 9] = [
     (1, Worker::scan),
     (3, Worker::write_others),
     (2, Worker::overwrite),
+    (1, Worker::rebuild),
+    (1, Worker::send_before_reading),
 ];
 
 /// The keys of `Worker::overwrite` have this hash tag.
@@ -54,6 +57,8 @@ struct Habits {
     lists: usize,
     /// They send at the same moments, so that a core runs their commands in one turn.
     are_in_step: bool,
+    /// They get busy when a node logs a rare state.
+    follow_logs: bool,
 }
 
 impl Habits {
@@ -67,6 +72,7 @@ impl Habits {
             largest: f64::min(rng.random_range(12.0..19.5), rng.random_range(12.0..22.0)),
             lists: *[2, LISTS].choose(rng).unwrap(),
             are_in_step: rng.random(),
+            follow_logs: rng.random(),
         }
     }
 }
@@ -82,6 +88,14 @@ struct Shared {
     /// The acknowledged values of `Worker::overwrite`.
     overwritten: Mutex<Vec<String>>,
     bank: Bank,
+}
+
+impl Shared {
+    fn be_busy(&self, time: Duration) {
+        let mut route = self.route.lock().unwrap();
+        route.busy_until = route.busy_until.max(Some(Instant::now() + time));
+        self.gets_busy.notify_all();
+    }
 }
 
 pub struct Clients {
@@ -154,9 +168,21 @@ impl Clients {
     /// Before and after a fault. Returns for how long.
     pub fn be_busy(&self) -> Duration {
         let time = Duration::from_millis(*[5, 10, 10, 20, 20, 100].choose(&mut rand::rng()).unwrap());
-        self.route().busy_until = Some(Instant::now() + time);
-        self.shared.gets_busy.notify_all();
+        self.shared.be_busy(time);
         time
+    }
+
+    /// Between faults, clients send so little that they would hardly ever meet a short step of a move or a recovery.
+    pub fn follow_logs(&self) {
+        let shared = self.shared.clone();
+        thread::spawn(move || {
+            while !shared.stops.load(Relaxed) {
+                order("await 0 60000");
+                if shared.habits.lock().unwrap().follow_logs {
+                    shared.be_busy(Duration::from_millis(3));
+                }
+            }
+        });
     }
 
     /// Panics if a client has found a fault.
@@ -292,7 +318,7 @@ impl Worker {
             ([one, two], Some(item)) if rand::random_bool(0.5) => {
                 let declared: &[&str] = if declares { &["2", one, two] } else { &["1", one] };
                 // A large command takes another path.
-                let is_large = self.habits.largest > 16.0 && rand::random_bool(0.3);
+                let is_large = self.habits.largest > 14.0 && rand::random_bool(0.3);
                 let unused = "x".repeat(if is_large { 70_000 } else { 0 });
                 vec![command(&[&["EVAL", PUSH_BOTH], declared].concat(), &[one, two, item, &unused])]
             }
@@ -385,8 +411,12 @@ impl Worker {
     }
 
     fn ask(&mut self, command: Command) -> io::Result<Value> {
-        let (mut replies, ended) = self.connection().call(&[command]);
-        ended.and_then(|()| self.connection().judge(&replies)).map(|()| replies.remove(0))
+        Ok(self.ask_all(&[command])?.remove(0))
+    }
+
+    fn ask_all(&mut self, commands: &[Command]) -> io::Result<Vec<Value>> {
+        let (replies, ended) = self.connection().call(commands);
+        ended.and_then(|()| self.connection().judge(&replies)).map(|()| replies)
     }
 
     fn use_group(&mut self) -> io::Result<()> {
@@ -460,10 +490,49 @@ impl Worker {
             values.extend(line.contains('<').then_some(value));
             commands.push(line.split(' ').map(Vec::from).collect());
         }
-        let (replies, ended) = self.connection().call(&commands);
-        ended.and_then(|()| self.connection().judge(&replies))?;
+        self.ask_all(&commands)?;
         self.shared.overwritten.lock().unwrap().extend(values);
         Ok(())
+    }
+
+    /// A pipeline that fills a collection beyond its row, often from nothing, and reads it meanwhile. The nodes compare
+    /// their caches with what is stored, and all copies must end with the same.
+    fn rebuild(&mut self) -> io::Result<()> {
+        let lines = match rand::random_range(0..5) {
+            _ if self.connection().route.is_codis => return Ok(()),
+            0 => {
+                ["DEL events", "XADD events * field ?", "XRANGE events - + COUNT 3", "XTRIM events MAXLEN 9"]
+            }
+            1 => ["DEL scores", "ZADD scores 1 ?", "ZRANGE scores 1 3", "ZPOPMIN scores"],
+            2 => ["DEL fields", "HSET fields ? 1", "HSCAN fields 0 COUNT 3", "HRANDFIELD fields"],
+            3 => ["DEL members", "SADD members ?", "SSCAN members 0 COUNT 3", "SPOP members"],
+            _ => ["DEL items", "RPUSH items ?", "LRANGE items 1 3", "LPOP items"],
+        };
+        let (rng, bytes) = (&mut rand::rng(), self.size().clamp(200, 1_500));
+        let later = (0..rng.random_range(4..24)).map(|_| *[1, 1, 1, 1, 2, 3].choose(rng).unwrap());
+        let command = |at: usize| {
+            let value = format!("{:.<bytes$}", rand::random::<u32>());
+            lines[at].split(' ').map(|word| if word == "?" { &value } else { word }.into()).collect()
+        };
+        self.ask_all(&[rand::random_range(0..2)].into_iter().chain(later).map(command).collect::<Vec<_>>())
+            .map(drop)
+    }
+
+    /// Most client libraries send a whole pipeline before they read. This one may fill the sockets in both directions.
+    fn send_before_reading(&mut self) -> io::Result<()> {
+        if self.connection().route.is_codis {
+            return Ok(());
+        }
+        let values: Vec<_> =
+            (0..rand::random_range(2..12)).map(|at| noise(at, 1 << rand::random_range(6..17))).collect();
+        let echo = |value: &&[u8]| match rand::random_range(0..2 * STAYING) {
+            number @ ..STAYING => args!["EVAL_RO", "return ARGV[1]", "1", format!("stays{number}"), value],
+            _ => args!["ECHO", value],
+        };
+        let replies = self.ask_all(&values.iter().map(echo).collect::<Vec<_>>())?;
+        require(replies.iter().map(Value::bytes).eq(values.into_iter().map(Some)), || {
+            "an echo differs".into()
+        })
     }
 
     /// They fill logs and disks, expire, and have elements. All copies must end with the same.
@@ -477,9 +546,19 @@ impl Worker {
             }
             4..7 => {
                 // The next write would hide that a key is not deleted. But Codis moves only the keys that it is told.
-                let is_reused = self.connection().route.is_codis || rand::random();
-                let number = if is_reused { number } else { rand::random_range(0..1_000_000) };
-                args!["SET", format!("brief{number}"), "1", "PX", rand::random_range(1..3_000).to_string()]
+                let count = if self.connection().route.is_codis { 1 } else { rand::random_range(1..10) };
+                let numbers =
+                    (0..count).map(|at| if at == 0 { number } else { rand::random_range(0..1_000_000) });
+                let set = |number| {
+                    args![
+                        "SET",
+                        format!("brief{number}"),
+                        "1",
+                        "PX",
+                        rand::random_range(1..3_000).to_string()
+                    ]
+                };
+                return self.ask_all(&numbers.map(set).collect::<Vec<_>>()).map(drop);
             }
             7..9 => args!["HSET", hash]
                 .into_iter()

@@ -1,6 +1,6 @@
 //! All copies must agree with the primary: replicas, backups, the archive, a Redis on either side, and a change capture.
 
-use crate::machines::{archive_of, tool};
+use crate::machines::{archive_of, machine_of, order, tool};
 use haypile_tests::args;
 use haypile_tests::generator::short;
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
@@ -160,12 +160,16 @@ fn await_archive(primary: &Server) {
     }
 }
 
-/// Stops the primary. Its archive must catch up, and also get what is written just before the stop.
+/// Stops the primary. Its archive must catch up, and also get what is written just before the stop, whatever
+/// the node is doing then.
 pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
     let archive = archive_of(primary);
     await_archive(primary);
     primary.client().ask("SET last write");
     let want = lasting(primary);
+    if rand::random_bool(0.7) {
+        order(&format!("await {} 1500", machine_of(primary)));
+    }
     primary.terminate();
     assert_same("the end of the archive", &restored(&archive, &[], primary), &want);
     if let Some(Moment(second, want)) = moment {
@@ -178,6 +182,8 @@ pub fn check_archive(primary: &mut Server, moment: Option<Moment>) {
 pub struct Capture {
     child: Child,
     lines: NamedTempFile,
+    /// How many copies had begun at the last `check_values`.
+    copies: usize,
 }
 
 fn key_of(line: &Json) -> (usize, u64, Vec<u8>) {
@@ -198,7 +204,11 @@ impl Capture {
             .args(["binlog", "--follow", &primary.address().to_string(), "--snapshot"])
             .args(flags.split(' '));
         let log = File::options().append(true).open(primary.log_path()).unwrap();
-        Capture { child: command.stdout(lines.reopen().unwrap()).stderr(log).spawn().unwrap(), lines }
+        Capture {
+            child: command.stdout(lines.reopen().unwrap()).stderr(log).spawn().unwrap(),
+            lines,
+            copies: 0,
+        }
     }
 
     /// The keys that exist according to the lines so far, with their slots and expiry times.
@@ -253,13 +263,14 @@ impl Capture {
     }
 
     /// The log has every value that a string or an element has had. These begin with `<`, and have equal lengths.
-    pub fn check_values(&self, mut missing: Vec<String>) {
+    pub fn check_values(&mut self, mut missing: Vec<String>) {
         let hex = |value: &str| value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let Some(len) = missing.first().map(String::len) else { return };
         for tries in 0..11 {
             let text = std::fs::read_to_string(self.lines.path()).unwrap();
             // It has fallen behind the log, and says so.
-            if text.contains(r#""copy":"begin""#) {
+            let copies = text.matches(r#""copy":"begin""#).count();
+            if copies > std::mem::replace(&mut self.copies, copies) {
                 return;
             }
             let words = |start: &str, len: usize| {

@@ -97,11 +97,11 @@ impl Machines {
         self.0.is_empty()
     }
 
-    /// Ends all faults but those of the clocks, and has all nodes run. After an I/O error a node may need a restart.
+    /// Ends all faults but the steps and the drift of the clocks, and has all nodes run. After an I/O error a node may need a restart.
     pub fn repair<'n>(&self, nodes: impl Iterator<Item = &'n mut Server>) {
         for machine in (1..MACHINES).filter(|_| !self.is_empty()) {
             ["spare", "resume", "heal", "empty"].iter().for_each(|verb| order(&format!("{verb} {machine}")));
-            ["slow", "starve"].iter().for_each(|verb| order(&format!("{verb} {machine} 0")));
+            ["slow", "starve", "wobble"].iter().for_each(|verb| order(&format!("{verb} {machine} 0")));
         }
         let mut started: Vec<&mut Server> = nodes.collect();
         started.retain_mut(|node| self.had(machine_of(node), "error") || !node.alive());

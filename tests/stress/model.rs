@@ -30,9 +30,7 @@ pub struct Model {
 }
 
 fn require_same(step: &Step, difference: Option<String>) {
-    // `Pair` makes a set in Redis anew when SPOP has taken other members there.
-    let is_encoding = |text: &String| step.args[0].eq_ignore_ascii_case(b"OBJECT") && text.contains("intset");
-    if let Some(difference) = difference.filter(|text| !is_encoding(text)) {
+    if let Some(difference) = difference {
         panic!(
             "replies to {} differ\n{step}\n{difference}",
             step.args[0].to_ascii_uppercase().escape_ascii()
@@ -172,7 +170,7 @@ impl Model {
                 nodes.await_replicas();
                 let want = lasting(nodes.primary());
                 nodes.replicas.iter().for_each(|replica| assert_same("a replica", &lasting(replica), &want));
-                if let Some([of_keys, of_values]) = &self.captures {
+                if let Some([of_keys, of_values]) = &mut self.captures {
                     of_keys.check(nodes.primary());
                     of_values.check_values(clients.take_overwritten());
                 }

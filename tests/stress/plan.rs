@@ -24,7 +24,7 @@ const OF_NODE: Choices = &[
     (0.3, "--binlog-retention-bytes=0"),
 ];
 const OF_MODEL: Choices =
-    &[(0.2, "always"), (0.3, "capture"), (0.4, "redis-follows"), (0.1, "follows-redis")];
+    &[(0.2, "always"), (0.4, "capture"), (0.4, "redis-follows"), (0.1, "follows-redis")];
 const OF_CLUSTER: Choices = &[
     (0.7, "--cluster-consistency=majority"),
     (0.25, "--cluster-layout=single"),
@@ -82,6 +82,8 @@ impl Catalog {
         }
         // A case is short, and without flushes it would never meet what is in files.
         settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "flush-now=20".into()));
+        // Nor would it often meet the end of a log segment.
+        settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "segment-now=2".into()));
         settings
             .extend(FAST_PATHS.iter().filter(|_| rng.random_bool(0.1)).map(|name| format!("without-{name}")));
         let shards = rng.random_range(1..=4);
@@ -92,7 +94,7 @@ impl Catalog {
 pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     use Setup::*;
     let mut rng = StdRng::seed_from_u64(seed);
-    let setups = [(Model, 9), (Replicas, 8), (Sharding, 3), (Codis, 2), (Cluster, 4)];
+    let setups = [(Model, 7), (Replicas, 10), (Sharding, 3), (Codis, 2), (Cluster, 4)];
     let setup =
         if is_simulated { setups.choose_weighted(&mut rng, |(_, weight)| *weight).unwrap().0 } else { Model };
     if setup == Cluster && seed >= DAMAGE_FROM && seed.is_multiple_of(7) {
@@ -121,7 +123,9 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     } else if setup == Cluster && !case.has("--cluster-layout=single") && !seed.is_multiple_of(3) {
         case.settings.push("transactions".into());
     }
-    case.clients = *if setup == Model { &[0, 0, 2, 4] } else { &[2, 4, 4, 6] }.choose(&mut rng).unwrap();
+    // The values that a capture must have come from the clients.
+    let may_have_none = setup == Model && !case.has("capture");
+    case.clients = *if may_have_none { &[0, 0, 2, 4] } else { &[2, 4, 4, 6] }.choose(&mut rng).unwrap();
     if setup == Model {
         commands::add(&mut case, rng)
     } else {
@@ -276,6 +280,11 @@ pub fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec
                 .collect()
         }
         "reset" => vec![order("reset", &(other + 1))],
+        "holds" | "resets" => {
+            let packets = between(3.0, 30.0, rng);
+            vec![order(kind.trim_end_matches('s'), &format!("{} {packets}", other + 1)), order("heal", &"")]
+        }
+        "wobble" => vec![order("wobble", &between(10.0, 3_000.0, rng)), order("wobble", &0)],
         "fill" => {
             // A log has its room in advance, so only with copy-on-write is it full at once.
             let kind = if rng.random_bool(0.7) { "copy-on-write" } else { "" };
@@ -284,7 +293,7 @@ pub fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec
         }
         "slow" => vec![order("slow", &between(10.0, 3_000.0, rng)), order("slow", &0)],
         "starve" => vec![order("starve", &between(10.0, 2_000.0, rng)), order("starve", &0)],
-        "step" => vec![order("step", &(between(100.0, 4e6, rng) as i64 * [1, -1].choose(rng).unwrap()))],
+        "step" => vec![order("step", &(between(100.0, 4e6, rng) as i64 * [1, -1, -1].choose(rng).unwrap()))],
         "drift" => vec![order("drift", &rng.random_range(-20_000..20_000))],
         "promote" => vec![Fault::Promote],
         "full-sync" => vec![Fault::FullSync(node)],
@@ -305,21 +314,29 @@ pub fn faults_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec
 
 /// The kinds of faults that suit a case, each as often as it is to be chosen.
 fn kinds_of(case: &Case) -> Vec<&'static str> {
-    let common =
-        "aim error stop stop power-cut pause cut hold isolate reset fill fill slow starve step drift";
+    let common = "aim error stop stop power-cut fill fill slow starve step wobble";
+    let is_alone = case.nodes.len() == 1;
+    let between_nodes = if is_alone { "" } else { "pause cut hold holds isolate reset resets drift" };
     let own = match case.setup {
+        Setup::Replicas if is_alone => "move-many-slots",
         Setup::Replicas => "promote promote promote full-sync wipe move-many-slots",
         Setup::Cluster => "move move move drain rebalance wipe swap swap",
-        _ => "cut hold hold reset",
+        _ => "cut holds holds resets resets",
     };
-    let is_alone = case.nodes.len() == 1;
-    let mut all: Vec<&str> = [common, own].iter().flat_map(|kinds| kinds.split_whitespace()).collect();
-    all.retain(|kind| {
-        !is_alone
-            || !["cut", "hold", "isolate", "reset", "promote", "full-sync", "wipe", "pause", "drift"]
-                .contains(kind)
-    });
-    all
+    [common, between_nodes, own].iter().flat_map(|kinds| kinds.split_whitespace()).collect()
+}
+
+/// The kinds of faults that strike at what a case has and others lack.
+fn favoured_kinds(case: &Case) -> &'static [&'static str] {
+    match case.setup {
+        // An archive goes by the clock, and by what a stop or a power cut leaves of the log.
+        _ if case.has("archive") => &["step", "stop", "power-cut", "starve"],
+        Setup::Model | Setup::Replicas if case.nodes.len() == 1 => &["fill", "error", "starve", "power-cut"],
+        Setup::Model | Setup::Replicas => &["promote", "cut", "power-cut"],
+        Setup::Sharding => &["resets", "power-cut"],
+        Setup::Codis => &["holds"],
+        Setup::Cluster => &["fill", "swap", "power-cut"],
+    }
 }
 
 /// The same case until a node has logged a message during this event. A fault comes with the message, and then others.
@@ -356,24 +373,25 @@ fn beginning_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<
 /// One round of faults that meet each other: work of the nodes and a fault that lasts, in either order, and then a sudden
 /// one. Any of them may be missing. Chance alone seldom puts such three on one node, and ends them in time for the next try.
 fn rounds(case: &Case, rng: &mut StdRng) -> Vec<Fault> {
-    const LASTING: [&str; 13] = [
-        "cut", "cut", "hold", "isolate", "pause", "kill", "fill", "fill", "fill", "slow", "starve", "starve",
-        "error",
-    ];
-    const SUDDEN: [&str; 11] =
-        ["kill", "kill", "power-cut", "power-cut", "aim", "aim", "stop", "reset", "step", "swap", "swap"];
-    let (work, chance): (&[&'static str], f64) = match case.setup {
-        Setup::Replicas => (&["promote", "promote", "full-sync", "move-many-slots", "move-many-slots"], 0.4),
-        Setup::Cluster => (&["move"], 0.3),
-        _ => (&["move-slots"], 0.8),
+    const LASTING: &str =
+        "cut holds holds resets resets isolate pause kill fill fill fill slow starve starve error wobble";
+    const SUDDEN: &str = "kill power-cut power-cut power-cut aim aim stop stop reset step swap swap swap";
+    /// What a node may meet when it starts again.
+    const AT_START: &str = "step step aim error fill slow holds";
+    let (work, chance) = match case.setup {
+        Setup::Replicas => ("promote promote full-sync move-many-slots move-many-slots", 0.4),
+        Setup::Cluster => ("move", 0.3),
+        _ => ("move-slots", 0.8),
     };
     let (all, nodes) = (kinds_of(case), case.nodes.len());
-    let mut one_of = |kinds: &[&'static str], chance: f64| {
+    let mut one_of = |kinds: &'static str, chance: f64| {
         let suits = |kind: &&str| all.contains(kind) || ["kill", "move-slots"].contains(kind);
-        kinds.iter().copied().filter(suits).choose(rng).filter(|_| rng.random_bool(chance))
+        let favoured = kinds.split(' ').filter(|kind| favoured_kinds(case).contains(kind)).choose(rng);
+        let kind = favoured.filter(|_| rng.random()).or_else(|| kinds.split(' ').filter(suits).choose(rng));
+        kind.filter(|_| rng.random_bool(chance))
     };
-    let (work, sudden) = (one_of(work, chance), one_of(&SUDDEN, 0.7));
-    let lasting = one_of(&LASTING, if sudden.is_some() { 0.75 } else { 1.0 });
+    let (work, sudden, at_start) = (one_of(work, chance), one_of(SUDDEN, 0.7), one_of(AT_START, 0.4));
+    let lasting = one_of(LASTING, if sudden.is_some() { 0.75 } else { 1.0 });
     let mut faults = Vec::new();
     for _ in 0..if case.setup == Setup::Cluster || sudden.is_none() { 1 } else { rng.random_range(1..=4) } {
         let node = rng.random_range(0..nodes);
@@ -405,6 +423,10 @@ fn rounds(case: &Case, rng: &mut StdRng) -> Vec<Fault> {
                     if case.setup == Setup::Cluster { 6e3 } else { 5e2 },
                     rng,
                 )));
+                if let Some(kind) = at_start {
+                    faults.extend(beginning_of(kind, victim, nodes, rng));
+                    faults.extend([Fault::Start(victim), Fault::Wait(between(100.0, 4_000.0, rng))]);
+                }
             }
             // Until all timeouts have passed.
             None => faults.push(Fault::Wait(*[3_000, 20_000, 20_000].choose(rng).unwrap())),
@@ -427,7 +449,18 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
     let all = kinds_of(case);
     let always =
         if matches!(case.setup, Setup::Sharding | Setup::Codis) { "move-slots move-slots" } else { "" };
+    if case.setup == Setup::Sharding {
+        // A node forwards only the commands of slots that it has had.
+        case.events.extend([Fault::MoveSlots(0, route::SLOTS - 2, 1), Fault::Compare].map(Event::Fault));
+    }
     for _ in 0..rng.random_range(if case.setup == Setup::Cluster { 2..=3 } else { 2..=5 }) {
+        // These stop no node, so they can come on top of the others at little cost.
+        for kind in ["wobble", "resets"] {
+            if all.contains(&kind) && rng.random_bool(0.15) {
+                let faults = beginning_of(kind, rng.random_range(0..case.nodes.len()), case.nodes.len(), rng);
+                case.events.extend(faults.into_iter().chain([Fault::Wait(500)]).map(Event::Fault));
+            }
+        }
         if rng.random_bool(0.75) {
             case.events.extend(rounds(case, rng).into_iter().map(Event::Fault));
             continue;
@@ -446,7 +479,10 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
     if case.setup == Setup::Cluster {
         case.events.extend(outage(case.nodes.len(), rng).into_iter().map(Event::Fault));
     }
-    case.events.pop();
+    // The end of a case compares anyway, but notes no moment to restore.
+    if !case.has("archive") {
+        case.events.pop();
+    }
 }
 
 /// One node of a healthy cluster fails for good, often while slots move.

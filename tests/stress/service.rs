@@ -94,6 +94,7 @@ impl World for Service {
         self.clients.fill();
         self.compare();
         self.clients.start(self.case.clients);
+        self.clients.follow_logs();
     }
 
     fn play(&mut self, events: &[Event]) {
@@ -290,7 +291,9 @@ impl Service {
         if words[0] == "step" {
             let behind = self.set_back.entry(nodes[0] + 1).or_default();
             *behind = 0.max(*behind - words[2].parse::<i64>().unwrap());
-            (self.moment, self.has_moment) = (None, false);
+        }
+        if ["step", "wobble"].contains(&words[0]) {
+            self.moment = None;
         }
     }
 

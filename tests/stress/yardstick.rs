@@ -9,6 +9,11 @@ use crate::variables::{in_parallel, number, put_back, variable};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+/// These change the course of most cases of their setups, as by one system call less. `blame` needs a binary search to
+/// get past each, unless they come first.
+const DETOURS: &str =
+    "c9a7f326 cb800f92 6537c9b3 2f23b439 6f1d843f da213de7 aa745a82 3e390e5d prepare-not-copied";
+
 /// The index of the last fault that a failure needs, given that it comes with all of them. A fault that does nothing in a case
 /// leaves its course as it is, so a binary search finds that.
 fn last_needed(faults: &[String], mut fails: impl FnMut(&[String]) -> bool) -> usize {
@@ -58,7 +63,9 @@ fn blame(case: &Case, kind: &str, detours: &mut Vec<String>) -> Blamed {
         let last = last_needed(faults, |first| with(&[first, detours].concat()).0);
         match with(&faults[last..=last]) {
             (true, _) => return Blamed::Alone(faults[last].clone()),
-            (false, course) if course == plain || suspect == Some(&faults[last]) => {
+            (false, course)
+                if course == plain && !DETOURS.contains(&faults[last]) || suspect == Some(&faults[last]) =>
+            {
                 return Blamed::Needed(faults[last].clone());
             }
             _ => detours.push(faults[last].clone()),
@@ -91,7 +98,8 @@ struct Progress {
 #[test]
 #[ignore = "it needs a build with the patches"]
 fn past_faults() {
-    let (search, faults) = (Search::new(true), put_back());
+    let (search, mut faults) = (Search::new(true), put_back());
+    faults.sort_by_key(|fault| DETOURS.find(fault.as_str()).unwrap_or(usize::MAX));
     assert!(!faults.is_empty(), "HAYPILE_FAULT names no fault: run `make yardstick`");
     let lasts = Duration::from_secs(number("HAYPILE_SECONDS").unwrap_or(1200));
     let next_seed = number("HAYPILE_SEED").unwrap_or(1);

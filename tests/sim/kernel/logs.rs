@@ -8,25 +8,30 @@ use std::collections::BTreeMap;
 pub struct Logs {
     /// How often each message was logged.
     counts: BTreeMap<String, u32>,
-    awaited: Option<Awaited>,
+    /// By the thread that has given the order.
+    awaited: BTreeMap<i32, Awaited>,
 }
 
 struct Awaited {
-    /// The thread that has given the order.
-    thread: i32,
+    /// 0 for all.
     machine: usize,
-    /// Empty for any rare message.
-    message: String,
+    messages: Vec<String>,
+    /// Any rare message will do too.
+    takes_rare: bool,
 }
 
 impl Kernel {
     /// The `write` of the order returns when the wait is over.
     pub fn await_log(&mut self, caller: &Caller, machine: usize, millis: u64, message: String) -> Outcome {
         if caller.phase > 0 {
-            self.logs.awaited = None;
+            self.logs.awaited.remove(&caller.call.thread);
             return Outcome::Return(caller.args[2] as i64);
         }
-        self.logs.awaited = Some(Awaited { thread: caller.call.thread, machine, message });
+        let takes_rare = message.is_empty();
+        // A state that comes again and again, but lasts only a moment, deserves faults too.
+        let is_chosen = |_: &&String| takes_rare && machine > 0 && self.rng.u8(..4) == 0;
+        let messages = self.logs.counts.keys().filter(is_chosen).cloned().chain([message]).collect();
+        self.logs.awaited.insert(caller.call.thread, Awaited { machine, messages, takes_rare });
         self.delay(caller, millis * MILLISECOND)
     }
 
@@ -40,13 +45,20 @@ impl Kernel {
             return Outcome::Native;
         };
         let count = *self.logs.counts.entry(message.clone()).and_modify(|count| *count += 1).or_insert(1);
-        let is_it = |awaited: &mut Awaited| {
-            awaited.machine == caller.machine
-                && (awaited.message == message || awaited.message.is_empty() && self.rng.u32(..=count) == 0)
+        let is_it = |_: &i32, awaited: &mut Awaited| {
+            [0, caller.machine].contains(&awaited.machine)
+                && (awaited.messages.contains(&message) || awaited.takes_rare && self.rng.u32(..=count) == 0)
         };
-        let Some(awaited) = self.logs.awaited.take_if(is_it) else { return Outcome::Native };
-        self.wake(awaited.thread);
-        let time = self.between(100 * MICROSECOND, 100 * MILLISECOND);
+        let ended: Vec<_> = self.logs.awaited.extract_if(.., is_it).collect();
+        if ended.is_empty() {
+            return Outcome::Native;
+        }
+        ended.iter().for_each(|(thread, _)| self.wake(*thread));
+        // Some faults take a while, such as a clean stop.
+        let time = match ended.iter().any(|(_, awaited)| awaited.machine > 0) && self.rng.bool() {
+            true => self.between(100 * MILLISECOND, 900 * MILLISECOND),
+            false => self.between(100 * MICROSECOND, 100 * MILLISECOND),
+        };
         self.delay(caller, time)
     }
 }

@@ -1,7 +1,10 @@
 //! A machine: its clocks, its disk, and the faults that it has or awaits.
 
 use super::disk::Disk;
-use super::state::SECOND;
+use super::state::{MICROSECOND, SECOND};
+
+/// No timer of a program keeps in step with it.
+const WOBBLE_SPAN: u64 = 137 * MICROSECOND;
 
 #[derive(Default)]
 pub struct Machine {
@@ -14,12 +17,24 @@ pub struct Machine {
     pub is_paused: bool,
     /// A bit for each machine that its packets do not reach.
     pub unreached: u32,
+    /// Until it is healed.
+    pub flaky: Option<Flaky>,
     /// What each sync takes beyond the usual time.
     pub slowness: u64,
     pub starving: Option<Starving>,
     pub aim: Option<Aim>,
     /// The kill or power cut of `aim` comes before its next call.
     pub is_doomed: bool,
+}
+
+/// Connections to another machine fail just when they are used, which a fault at one moment seldom meets.
+#[derive(Clone, Copy)]
+pub struct Flaky {
+    pub to: usize,
+    /// One of so many packets meets the fault.
+    pub packets: u32,
+    /// Otherwise the connection is held.
+    pub resets: bool,
 }
 
 /// Some threads get no CPU for a while whenever they have waited.
@@ -77,17 +92,23 @@ pub struct Clock {
     pub wall: u64,
     /// How many millionths it is fast.
     pub drift: i64,
+    /// The wall clock is behind by so much in every other span of `WOBBLE_SPAN`.
+    pub wobble: u64,
 }
 
 impl Default for Clock {
     fn default() -> Clock {
         // The beginning of 2027.
-        Clock { since: 0, monotonic: 100 * SECOND, wall: 1_798_761_600 * SECOND, drift: 0 }
+        Clock { since: 0, monotonic: 100 * SECOND, wall: 1_798_761_600 * SECOND, drift: 0, wobble: 0 }
     }
 }
 
 impl Clock {
     pub fn read(&self, now: u64, is_wall: bool) -> u64 {
+        self.steady(now, is_wall) - if is_wall { now / WOBBLE_SPAN % 2 * self.wobble } else { 0 }
+    }
+
+    fn steady(&self, now: u64, is_wall: bool) -> u64 {
         let passed = (now - self.since) as i128;
         (passed + passed * i128::from(self.drift) / 1_000_000) as u64
             + if is_wall { self.wall } else { self.monotonic }
@@ -95,7 +116,7 @@ impl Clock {
 
     /// The same clock, whose fields can now be changed without changing the past.
     pub fn at(&mut self, now: u64) -> &mut Clock {
-        (self.monotonic, self.wall, self.since) = (self.read(now, false), self.read(now, true), now);
+        (self.monotonic, self.wall, self.since) = (self.steady(now, false), self.steady(now, true), now);
         self
     }
 }

@@ -124,6 +124,17 @@ impl Kernel {
     }
 
     pub fn send_data(&mut self, id: u64, mut bytes: Vec<u8>) {
+        let flaky = self.machines[self.objects[&id].machine].flaky;
+        if let Some((flaky, (peer, other))) = flaky.zip(self.socket(id).peer)
+            && flaky.to == other
+            && !self.socket(id).is_local
+            && self.rng.u32(..flaky.packets) == 0
+        {
+            match flaky.resets {
+                true => return [id, peer].into_iter().for_each(|end| self.reset(end)),
+                false => self.socket(id).is_held = true,
+            }
+        }
         self.socket(id).sent_bytes += bytes.len();
         if bytes.len() > 1 && self.rng.u32(..self.chances.split) == 0 {
             let first = bytes.drain(..self.rng.usize(1..bytes.len())).collect();
@@ -175,7 +186,7 @@ impl Kernel {
     }
 
     pub fn heal(&mut self, machine: usize) {
-        self.machines[machine].unreached = 0;
+        (self.machines[machine].unreached, self.machines[machine].flaky) = (0, None);
         for id in self.all_sockets() {
             if self.object(id).machine == machine {
                 self.socket(id).is_held = false;
@@ -308,12 +319,15 @@ impl Kernel {
     pub fn reset_between(&mut self, one: usize, other: usize) {
         for id in self.all_sockets() {
             let ends = (self.object(id).machine, self.socket(id).peer.map(|(_, machine)| machine));
-            if self.is_open(id)
-                && !self.socket(id).is_local
-                && [(one, Some(other)), (other, Some(one))].contains(&ends)
-            {
-                self.fail(id, ECONNRESET);
+            if !self.socket(id).is_local && [(one, Some(other)), (other, Some(one))].contains(&ends) {
+                self.reset(id);
             }
+        }
+    }
+
+    fn reset(&mut self, id: u64) {
+        if self.is_open(id) {
+            self.fail(id, ECONNRESET);
         }
     }
 

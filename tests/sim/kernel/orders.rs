@@ -8,18 +8,20 @@
 //! | `hold M N` | The same for about half of the connections that are open now, as when one of several routes fails. |
 //! | `heal M` | The packets of M arrive again, also the old ones. |
 //! | `reset M N` | The connections between them are reset. |
+//! | `hold M N COUNT`, `reset M N COUNT` | Until `heal`, that happens to a connection at one of so many packets from M to N. |
 //! | `fill M BYTES [copy-on-write]`, `empty M` | Its disk has only so much room left, or enough again. |
 //! | `slow M MILLISECONDS` | Each sync takes so much longer. |
 //! | `starve M MILLISECONDS` | About a quarter of its threads go on up to so much too late after each wait, as when CPUs are scarce. 0 ends that. |
 //! | `flip M FILE OFFSET`, `zero M FILE OFFSET` | A bit of that byte flips, or its block of 4 KiB becomes zeroes, if that is synced. |
 //! | `step M MILLISECONDS` | Its wall clock jumps, also back. |
+//! | `wobble M MILLISECONDS` | Its wall clock jumps back and forth by so much, several times a millisecond. 0 ends that. |
 //! | `drift M MILLIONTHS` | Its clocks are so much too fast, or too slow. |
 //! | `aim M TARGET COUNT EFFECT` | So many calls of a kind pass: `read`, `write`, `sync`, `name` or `send`. The next one fails (`error`), or is its last (`kill`, `power-cut`). |
 //! | `spare M` | Takes `aim` back. |
-//! | `await M MILLISECONDS [MESSAGE]` | Returns when M logs that message, or after so long. Without one, the rarer a message is, the likelier it ends the wait. |
+//! | `await M MILLISECONDS [MESSAGE]` | Returns when M logs that message, or after so long. Without one, a few random messages end the wait, and the others the likelier the rarer they are. M may be 0, for the rare messages of all machines. |
 
 use super::disk::Harm;
-use super::machine::{Aim, Effect, Machine, Starving, Target};
+use super::machine::{Aim, Effect, Flaky, Machine, Starving, Target};
 use super::state::{Caller, Kernel, MILLISECOND, Outcome, SECOND, Wait};
 
 pub const DEVICE: &str = "/dev/sim";
@@ -56,6 +58,11 @@ impl Kernel {
             ("hold", [other]) => self.hold_some(number, machine(other)?),
             ("heal", []) => self.heal(number),
             ("reset", [other]) => self.reset_between(number, machine(other)?),
+            ("hold" | "reset", [other, count]) => {
+                let packets = count.parse().ok().filter(|count| *count > 0)?;
+                it.flaky = Some(Flaky { to: machine(other)?, packets, resets: *verb == "reset" });
+            }
+            ("wobble", [time]) => it.clock.wobble = time.parse::<u64>().ok()? * MILLISECOND,
             ("fill", [bytes, kind @ ..]) => {
                 (it.disk.room, it.disk.copies_on_write) =
                     (Some(bytes.parse().ok()?), kind == ["copy-on-write"]);

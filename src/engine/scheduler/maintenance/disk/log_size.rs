@@ -2,7 +2,7 @@
 
 use crate::scheduler::disk_bound::DiskBound;
 use crate::shard::state::Shard;
-use haypile_base::limits;
+use haypile_base::{buggify, limits};
 use haypile_storage::binlog::Retention;
 
 const MIB: u64 = 1 << 20;
@@ -49,6 +49,11 @@ impl LogSize {
             settings.budget.map_or(u64::MAX, |budget| 1 << budget.flush_bytes.max(SEGMENT_MIN_BYTES).ilog2());
         let bytes = if stays { now } else { wanted }.min(bounded).min(settings.segment_max_bytes);
         shard.log.set_segment_bytes(bytes, turn_bytes(bytes, settings.segment_max_bytes));
+        // Segments grow with the log, so without a limit these nearly empty ones would fill any disk.
+        let is_short = shard.log.file_bytes() < RETAINED_MIN_BYTES;
+        if buggify!(SegmentNow) && is_short && !shard.log.lacks_spares() && !shard.log.has_pending() {
+            shard.log.begin_segment();
+        }
         shard.log.set_retention(retention(data_bytes, disk_bytes, bound));
     }
 }
