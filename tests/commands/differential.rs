@@ -305,7 +305,7 @@ fn a_pause_is_no_command() {
     assert_eq!(Step::new(0, args!["GET", "k"]).pause(), None);
 }
 
-/// Redis 7.0 made an intset of the few integers that stay. Random commands get there about once in 100,000.
+/// Redis 7.0 made an intset of the few integers that stay. Random commands seldom get there.
 #[test]
 fn spop_does_not_make_a_set_an_intset_again() {
     let Some(redis) = Options::redis_8() else { return };
