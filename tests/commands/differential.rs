@@ -318,3 +318,19 @@ fn spop_does_not_make_a_set_an_intset_again() {
     }
     assert_eq!(pair.step(&Step::new(0, args!["OBJECT", "ENCODING", "set"])), None);
 }
+
+#[test]
+fn restore_does_not_make_a_listpack_an_intset() {
+    let Some(redis) = Options::redis_8() else { return };
+    let mut pair = Pair::of(Server::start(Options::shards(1)), redis);
+    let [.., payload] =
+        ["SADD set x 3 1 2", "SREM set x", "DUMP set"].map(|line| pair.theirs.clients[0].ask(line));
+    for command in [
+        args!["RESTORE", "copy", "90000", payload.bytes().unwrap()],
+        args!["OBJECT", "ENCODING", "copy"],
+        args!["TTL", "copy"],
+    ] {
+        assert_eq!(pair.step(&Step::new(0, command)), None);
+    }
+    assert_eq!(pair.ours.clients[0].ask("SMEMBERS copy"), pair.theirs.clients[0].ask("SMEMBERS copy"));
+}

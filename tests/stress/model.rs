@@ -30,9 +30,7 @@ pub struct Model {
 }
 
 fn require_same(step: &Step, difference: Option<String>) {
-    // RESTORE makes an intset of a listpack that has only integers, and Redis does not.
-    let is_encoding = |text: &String| step.args[0].eq_ignore_ascii_case(b"OBJECT") && text.contains("intset");
-    if let Some(difference) = difference.filter(|text| !is_encoding(text)) {
+    if let Some(difference) = difference {
         panic!(
             "replies to {} differ\n{step}\n{difference}",
             step.args[0].to_ascii_uppercase().escape_ascii()

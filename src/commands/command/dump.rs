@@ -4,6 +4,8 @@ use super::options::int;
 use super::{KeyCommand, Spec, flag};
 use crate::types::any;
 use crate::types::dump::{self, Refused, Value};
+use crate::types::set::Set;
+use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -114,7 +116,14 @@ fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     })?;
     let from_ms = if options.absolute { 0 } else { tx.now_ms() };
     let expire_ms = (ttl_ms > 0).then(|| ttl_ms.saturating_add(from_ms));
-    put(tx, key, &value, expire_ms, options.append)?;
+    match &value {
+        // Redis makes an intset of other sets of integers, but takes a listpack as it is.
+        Value::Set(members) if !options.append && args.get(3).first() == Some(&dump::kind::SET_LISTPACK) => {
+            let members = members.iter().map(|member| Bytes::copy_from_slice(member));
+            put_with(tx, key, &value, expire_ms, false, |tx| Set::replace(tx, key, members, true).map(drop))?;
+        }
+        _ => put(tx, key, &value, expire_ms, options.append)?,
+    }
     Ok(Reply::Ok)
 }
 
@@ -140,6 +149,19 @@ pub fn put(
     expire_ms: Option<u64>,
     append: bool,
 ) -> Result<(), Stop> {
+    let store = if append { any::extend } else { any::import };
+    put_with(tx, key, value, expire_ms, append, |tx| store(tx, key, value))
+}
+
+/// As `put`, with the function that writes the value.
+fn put_with(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    value: &Value,
+    expire_ms: Option<u64>,
+    append: bool,
+    store: impl FnOnce(&mut Tx<'_>) -> Result<(), Stop>,
+) -> Result<(), Stop> {
     let existed = tx.row(key)?.is_some();
     // An expiry time beyond the signed range counts as past, as in Redis.
     if expire_ms.is_some_and(|expire_ms| tx.is_expired(expire_ms) || i64::try_from(expire_ms).is_err()) {
@@ -152,8 +174,7 @@ pub fn put(
     if any::longest_name(value) > NAME_MAX_BYTES {
         return Err(ClientError::NAME_TOO_LONG.into());
     }
-    let store = if append { any::extend } else { any::import };
-    store(tx, key, value)?;
+    store(tx)?;
     if expire_ms.is_some()
         && let Some(row) = tx.row(key)?
     {

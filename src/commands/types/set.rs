@@ -83,6 +83,7 @@ impl<'k> Set<'k> {
     }
 
     /// Resets the encoding to that of a new set of the same members, unless it is a listpack, which Redis keeps.
+    #[deprecated(note = "no command makes a set an intset again")]
     pub fn reset_encoding(&mut self, tx: &mut Tx<'_>) -> Result<(), Stop> {
         if encoding(&self.0.row) != "hashtable" || self.needs_hashtable(tx)? {
             return Ok(());
@@ -251,6 +252,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "the test of that method")]
     fn integers_left_in_a_renewed_set_are_an_intset_again() {
         let mut memory = Memory::default();
         let work = |tx: &mut Tx<'_>| {
