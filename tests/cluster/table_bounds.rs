@@ -175,3 +175,23 @@ fn nothing_is_evicted_when_the_slots_of_a_table_within_its_bound_change_hands() 
     assert_eq!(tenant.ask("SELECT 1"), Value::ok());
     assert_eq!(existing(&mut tenant, "k", 0..KEYS), KEYS);
 }
+
+#[test]
+fn no_write_waits_in_vain_for_the_unflushed_data_of_slots_that_have_left() {
+    let cluster = Cluster::start(3, &Options::shards(1).memory_budget("1GiB"));
+    cluster.must("table add tenant --max-disk-bytes 16MiB");
+    let give = |slots: &str, to: usize, share_bytes: u64| {
+        cluster.must(&format!("move {slots} --table 1 --to {} --yes", cluster.nodes[to].address()));
+        eventually("the first node knows its share", || {
+            cluster.nodes[0].client().info_text().contains(&format!(",max_data_bytes={share_bytes}"))
+        });
+    };
+    give("0-1023", 0, 16 * MIB);
+    let mut tenant = tenant_of(&cluster);
+    // The table must have too small a part of the memtable to have it flushed at once.
+    fill(&mut cluster.nodes[0].client(), "other", 0..1500, VALUE_BYTES, &[]);
+    fill(&mut tenant, "k", 0..125, VALUE_BYTES, &[]);
+    give("128-1023", 1, 2 * MIB);
+    tenant.set_timeout(std::time::Duration::from_secs(20));
+    (0..200).for_each(|key| assert_eq!(tenant.ask(&format!("SET new{key} 1")), Value::ok()));
+}

@@ -372,3 +372,30 @@ fn the_hit_rate_is_that_of_a_redis_with_as_many_keys() {
     println!("haypile: {own:.4} with {keys} keys; Redis: {of_redis:.4} with {redis_keys} keys");
     assert!(keys.abs_diff(redis_keys) < keys / 20 && own >= of_redis - 0.03);
 }
+
+/// The bound does not count it.
+#[test]
+fn the_log_of_rocksdb_does_not_grow_with_flushes() {
+    let (server, mut client) = cache("allkeys-lru");
+    let log = || std::fs::read_to_string(server.data_dir().join("shard-000/db/LOG")).unwrap();
+    let before = log().len();
+    fill(&mut client, "k", 0..2000, VALUE_BYTES, &[]);
+    eventually("it has flushed", || client.info("used_data_bytes") > 10 * MIB);
+    assert_eq!(&log()[before..], "");
+}
+
+#[test]
+fn no_write_is_refused_because_a_script_has_held_all_keys() {
+    const SLOW: &str = "redis.call('scan', 0) for i = 1, 2e8 do end return redis.call('del', 'none')";
+    let server = Server::start(options(1, 80, "volatile-lru"));
+    let mut client = server.client();
+    fill(&mut client, "k", 0..4300, VALUE_BYTES, &["EX", "9000"]);
+    eventually("the data is in files", || client.info("used_data_bytes") > 40 * MIB);
+    let commands = [
+        args!["CONFIG", "SET", "max-disk-bytes", "64MiB"],
+        args!["EVAL", SLOW, "0"],
+        args!["SET", "new", "1"],
+    ];
+    assert_eq!(client.must_all(&commands), [Value::ok(), Value::Int(0), Value::ok()]);
+    eventually("it evicts", || client.info("evicted_keys") > 100);
+}

@@ -144,11 +144,15 @@ impl DiskBound {
 
     /// A bound at which writes have waited for a third of the time after which they are refused.
     pub(crate) fn long_awaited(&self, monotonic_ms: u64) -> Option<(Bounded, u64)> {
-        let waited_ms = |of: Bounded| match of {
+        self.limits().find(|(of, _)| self.waited_ms(*of, monotonic_ms) >= Some(ROOM_WAIT_MS / 3))
+    }
+
+    /// For how long writes have waited for room below a bound.
+    pub(crate) fn waited_ms(&self, of: Bounded, monotonic_ms: u64) -> Option<u64> {
+        match of {
             Some(table) => self.table_ceilings.get(&table)?.reached_for_ms(monotonic_ms),
             None => self.short_for_ms(monotonic_ms),
-        };
-        self.limits().find(|(of, _)| waited_ms(*of) >= Some(ROOM_WAIT_MS / 3))
+        }
     }
 
     pub(crate) fn room(&self, monotonic_ms: u64) -> Room {
@@ -172,7 +176,7 @@ impl DiskBound {
     }
 
     fn lacks_room(&self, table: TableId, monotonic_ms: u64) -> bool {
-        self.table_ceilings.get(&table).and_then(|of| of.reached_for_ms(monotonic_ms)) >= Some(ROOM_WAIT_MS)
+        self.waited_ms(Some(table), monotonic_ms) >= Some(ROOM_WAIT_MS)
     }
 
     /// How close the node is to its ceiling, from 0 to 1. Writes may be slowed from 0.5 on, and wait at 1.

@@ -158,6 +158,7 @@ impl FlushJob {
         for (key, value) in own_rows.iter() {
             rows.put(key, value)?;
         }
+        sizes.note_system_rows(rows.written_bytes());
         for (generation, keys) in memtable.sorted() {
             invariant!(generation != Generation::SYSTEM, "no key is stored among the system rows");
             let mut own = GenerationSizes::default();

@@ -31,11 +31,22 @@ impl GenerationSizes {
 }
 
 impl FlushSizes {
+    /// Counts the system rows, at their size in the file. There is one for each slot that was written, and it replaces
+    /// that of an earlier flush. So like tombstones, they add no data.
+    pub(super) fn note_system_rows(&mut self, bytes: u64) {
+        let sizes = GenerationSizes { bytes, tombstone_bytes: bytes, deleted_elements: 0 };
+        self.generations.push((Generation::SYSTEM, sizes));
+    }
+
     /// Converts the uncompressed sizes to shares of the files.
     pub(super) fn compress_to(&mut self, file_bytes: u64) {
-        let all_bytes: u64 = self.generations.iter().map(|(_, sizes)| sizes.bytes).sum();
-        let share = |bytes: u64| (bytes as f64 * file_bytes as f64 / all_bytes.max(1) as f64) as u64;
-        for (_, sizes) in &mut self.generations {
+        let [(Generation::SYSTEM, system), slots @ ..] = &mut self.generations[..] else {
+            unreachable!("a flush begins with the system rows")
+        };
+        let data_bytes = file_bytes.saturating_sub(system.bytes);
+        let all_bytes: u64 = slots.iter().map(|(_, sizes)| sizes.bytes).sum();
+        let share = |bytes: u64| (bytes as f64 * data_bytes as f64 / all_bytes.max(1) as f64) as u64;
+        for (_, sizes) in slots {
             (sizes.bytes, sizes.tombstone_bytes) = (share(sizes.bytes), share(sizes.tombstone_bytes));
         }
         self.file_bytes = file_bytes;

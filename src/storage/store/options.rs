@@ -127,9 +127,10 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     db.set_stats_persist_period_sec(0);
     // RocksDB lets it grow beyond this, to some times the size of a new one.
     db.set_max_manifest_file_size(2 * MIB);
-    db.set_log_level(LogLevel::Warn);
-    db.set_keep_log_file_num(4);
-    db.set_max_log_file_size(16 * MIB);
+    // RocksDB has a warning for each file that it ingests, and its log must fit `SHARD_OTHER_BYTES`.
+    db.set_log_level(LogLevel::Error);
+    db.set_keep_log_file_num(2);
+    db.set_max_log_file_size(256 * KIB);
     db
 }
 

@@ -166,6 +166,11 @@ impl<'a> SstWriter<'a> {
         }
     }
 
+    /// As `SstFile::written_bytes`.
+    pub fn written_bytes(&self) -> u64 {
+        self.file.as_ref().map_or(0, SstFile::written_bytes)
+    }
+
     pub fn finish(&mut self) -> Result<(), String> {
         self.file.take().map_or(Ok(()), SstFile::finish)
     }

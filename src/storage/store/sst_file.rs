@@ -65,6 +65,14 @@ impl<'o> SstFile<'o> {
         checked(|error| unsafe { ffi::rocksdb_sstfilewriter_delete(self.writer, at, key.len(), error) })
     }
 
+    /// The size of the blocks that are complete.
+    pub fn written_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        // SAFETY: the writer is alive, and writes only this number.
+        unsafe { ffi::rocksdb_sstfilewriter_file_size(self.writer, &raw mut bytes) };
+        bytes
+    }
+
     /// The file is on disk when this returns.
     pub fn finish(self) -> Result<(), String> {
         // SAFETY: the writer is alive.

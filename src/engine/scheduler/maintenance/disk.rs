@@ -105,8 +105,8 @@ impl DiskSpace {
         if context.disk.has_bounds() {
             self.flush_if_useful(shard, flusher, context);
             self.compact_if_useful(shard, flusher, context);
-            self.log_long_wait(shard, flusher, context);
         }
+        self.log_long_wait(shard, flusher, context);
         Ok(())
     }
 
@@ -199,7 +199,10 @@ impl DiskSpace {
         let is_useful = |(of, limit): (Bounded, u64)| {
             let unflushed_bytes = self.sizes.unflushed_bytes(of, shard) * u64::from(bound.settings.shards);
             let may_be_over = unflushed_bytes > (limit / 32).max(limit.saturating_sub(bound.data(of).bytes));
-            bound.is_refused(of) || may_be_over
+            // Writes also wait for unflushed data of slots that have gone to another primary since.
+            let tables = &shard.data.bounded_tables;
+            let is_awaited = of.is_some_and(|table| tables.waits(table) && tables.bytes(table) > 0);
+            bound.is_refused(of) || may_be_over || is_awaited
         };
         let is_unflushed = shard.log.written() > flusher.persisted();
         let is_awaited = shard.room == Room::Awaited;

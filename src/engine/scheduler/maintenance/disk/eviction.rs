@@ -34,6 +34,8 @@ use std::collections::BTreeMap;
 /// only with pauses.
 const FRUITLESS_MAX: u32 = 16;
 const FRUITLESS_PAUSE_MS: u64 = 1000;
+/// The pause after a sample whose keys are all latched.
+const LATCHED_PAUSE_MS: u64 = 20;
 
 pub(super) fn counted(policy: EvictionPolicy) -> Option<Counted> {
     match policy {
@@ -161,10 +163,17 @@ impl Eviction {
         self.runs.continue_at(next, next_in_index);
         let DiskSettings { policy, samples, .. } = context.disk.settings;
         let ranked = |row: SampledRow| {
-            let expire_ms = present_expiry(shard, &row).filter(|_| !is_latched(shard, &row, context))?;
+            let expire_ms = present_expiry(shard, &row)?;
             Some((rank(shard, &row, expire_ms, context)?.unwrap_or_else(|| fastrand::u64(..)), row))
         };
         let mut rows: Vec<_> = rows.into_iter().filter_map(ranked).collect();
+        let (has_keys, monotonic_ms) = (!rows.is_empty(), context.clock.monotonic_ms());
+        rows.retain(|(_, row)| !is_latched(shard, row, context));
+        // Latched keys can be evicted later. But if writes wait for room, one of them may be what holds the latch.
+        if has_keys && rows.is_empty() && context.disk.waited_ms(of, monotonic_ms).is_none() {
+            self.fruitless.insert(of, Fruitless { samples: 0, next_ms: monotonic_ms + LATCHED_PAUSE_MS });
+            return;
+        }
         rows.sort_unstable_by_key(|(rank, _)| std::cmp::Reverse(*rank));
         let is_empty = rows.is_empty();
         let left =
@@ -177,7 +186,7 @@ impl Eviction {
             let tried = self.fruitless.entry(of).or_default();
             tried.samples += 1;
             if tried.samples > FRUITLESS_MAX && tried.samples.is_multiple_of(FRUITLESS_MAX) {
-                tried.next_ms = context.clock.monotonic_ms() + FRUITLESS_PAUSE_MS;
+                tried.next_ms = monotonic_ms + FRUITLESS_PAUSE_MS;
             }
         }
         self.candidates = Some(Candidates { of, policy, flushed_memtables, rows, left });

@@ -39,7 +39,8 @@ impl LogSize {
     /// `data_bytes`: what the shard has in its files and its memtables.
     pub fn adapt(&mut self, shard: &mut Shard, data_bytes: u64, bound: &DiskBound, monotonic_ms: u64) {
         let (settings, disk_bytes) = (&bound.settings, shard.flush_room.disk_share_bytes);
-        let written_bytes = data_bytes.max(shard.log.file_bytes());
+        let log_bytes = shard.log.file_bytes();
+        let written_bytes = data_bytes.max(log_bytes);
         let wanted =
             (written_bytes / PARTS_OF_WRITTEN).min(disk_bytes / PARTS_OF_DISK).max(SEGMENT_FIRST_BYTES);
         let (wanted, now) = (1 << wanted.ilog2(), shard.log.segment_bytes());
@@ -50,7 +51,7 @@ impl LogSize {
         let bytes = if stays { now } else { wanted }.min(bounded).min(settings.segment_max_bytes);
         shard.log.set_segment_bytes(bytes, turn_bytes(bytes, settings.segment_max_bytes));
         // Segments grow with the log, so without a limit these nearly empty ones would fill any disk.
-        let is_short = shard.log.file_bytes() < RETAINED_MIN_BYTES;
+        let is_short = log_bytes < RETAINED_MIN_BYTES;
         if buggify!(SegmentNow) && is_short && !shard.log.lacks_spares() && !shard.log.has_pending() {
             shard.log.begin_segment();
         }
