@@ -2,7 +2,7 @@
 //!
 //! Expired keys are invisible to every reader. The engine's maintenance deletes them later.
 
-use super::options::{TimeForm, int};
+use super::options::{TimeForm, int, quoted};
 use super::{Handler, KeyCommand, Spec, flag};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -142,8 +142,7 @@ impl Condition {
 
 /// Quotes the option up to its first NUL byte, on one line.
 fn unsupported(option: &[u8]) -> ClientError {
-    let shown = option.split(|byte| *byte == 0).next().unwrap_or_default();
-    let shown = String::from_utf8_lossy(shown).replace(['\r', '\n'], " ");
+    let shown = quoted(option).replace(['\r', '\n'], " ");
     ClientError::new(format!("ERR Unsupported option {shown}"))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Parses arguments and builds replies; `types::hyperloglog` knows the layout and the estimate.
 
+use super::options::quoted;
 use super::string::string_row;
 use super::{Group, KeyCommand, Keys, Spec, flag};
 use crate::types::hyperloglog::{Corrupted, Encoding, HyperLogLog, REGISTERS, Registers};
@@ -201,7 +202,7 @@ fn pfdebug(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         }
         b"todense" => Reply::Int(i64::from(encoding == Encoding::Sparse)),
         _ => {
-            let given = String::from_utf8_lossy(args.get(1)).into_owned();
+            let given = quoted(args.get(1));
             return Err(ClientError::new(format!("ERR Unknown PFDEBUG subcommand '{given}'")).into());
         }
     };

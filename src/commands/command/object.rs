@@ -2,6 +2,7 @@
 //!
 //! Replies are those of Redis after the same history of commands, as far as the row records it.
 
+use super::options::quoted;
 use super::{Group, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::any;
 use haypile_base::error::{ClientError, Stop};
@@ -104,7 +105,7 @@ fn object(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         );
         Ok(Reply::Int(frequency.ok_or(not_tracked)?.into()))
     } else {
-        let given = String::from_utf8_lossy(args.get(1)).into_owned();
+        let given = quoted(args.get(1));
         Err(ClientError::new(format!("ERR unknown subcommand '{given}'. Try OBJECT HELP.")).into())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Parses arguments and builds replies; `types::stream` knows how a stream is stored.
 
-use super::options::int;
+use super::options::{int, quoted};
 use super::{Group, KeyCommand, Spec, flag};
 use crate::types::stream::{self, Entry, Keep, NODE_ENTRIES, References, Stream, Trim};
 use haypile_base::error::{ClientError, Stop};
@@ -126,7 +126,7 @@ fn entries_reply(entries: &[Entry]) -> Result<Reply, Stop> {
 }
 
 fn no_group(key: &[u8], group: &[u8], where_said: &str) -> ClientError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let (key, group) = (quoted(key), quoted(group));
     ClientError::new(format!("NOGROUP No such key '{key}' or consumer group '{group}'{where_said}"))
 }
 
@@ -159,13 +159,13 @@ fn group_of<'k>(
 }
 
 fn no_group_of_key(key: &[u8], group: &[u8]) -> ClientError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let (key, group) = (quoted(key), quoted(group));
     ClientError::new(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
 /// The error for wrong arguments of a subcommand.
 fn wrong_subcommand(command: &str, args: &Args<'_>) -> ClientError {
-    let given = String::from_utf8_lossy(args.get(1));
+    let given = quoted(args.get(1));
     let why =
         format!("ERR unknown subcommand or wrong number of arguments for '{given}'. Try {command} HELP.");
     ClientError::new(why)

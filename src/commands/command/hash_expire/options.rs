@@ -5,7 +5,7 @@
 //! replicas.
 
 use crate::command::expire::Condition;
-use crate::command::options::{TimeForm, int};
+use crate::command::options::{TimeForm, int, quoted};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
@@ -58,8 +58,7 @@ fn counted(
 }
 
 fn unknown(word: &[u8]) -> ClientError {
-    let shown = word.split(|byte| *byte == 0).next().unwrap_or_default();
-    ClientError::new(format!("ERR unknown argument: {}", String::from_utf8_lossy(shown)))
+    ClientError::new(format!("ERR unknown argument: {}", quoted(word)))
 }
 
 /// When a field expires, milliseconds since the epoch.

@@ -2,6 +2,7 @@
 
 use super::group::idle_since;
 use super::{ONE_KEY, entry_reply, group_of, id, open_consumer};
+use crate::command::options::quoted;
 use crate::command::{KeyCommand, Spec, flag};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
 use bytes::Bytes;
@@ -114,7 +115,7 @@ fn options(tx: &Tx<'_>, args: &Args<'_>, mut at: usize) -> Result<(Claim, Stream
         } else if args.is(at, "lastid") && more {
             last_id = id::id(args.get(at + 1))?;
         } else {
-            let given = String::from_utf8_lossy(args.get(at));
+            let given = quoted(args.get(at));
             return Err(ClientError::new(format!("ERR Unrecognized XCLAIM option '{given}'")));
         }
         at += taken;

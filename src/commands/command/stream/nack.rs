@@ -1,7 +1,7 @@
 //! XNACK: gives pending entries back to their group, where any consumer can claim them at once.
 
 use super::{ONE_KEY, group_of, id};
-use crate::command::options::int;
+use crate::command::options::{int, quoted};
 use crate::command::{KeyCommand, Spec, flag};
 use crate::types::stream::{DELIVERIES_MAX, Pending};
 use haypile_base::error::{ClientError, Stop};
@@ -65,7 +65,7 @@ impl Options {
                 deliveries = Deliveries::Set(u64::try_from(int(args.get(at + 1))?).map_err(|_| negative)?);
                 at += 2;
             } else {
-                let given = String::from_utf8_lossy(args.get(at));
+                let given = quoted(args.get(at));
                 return Err(ClientError::new(format!("ERR Unrecognized XNACK option '{given}'")));
             }
         }

@@ -348,3 +348,16 @@ fn wrong_counts_have_the_errors_of_redis_7_4() {
         server.fails(line, "ERR The `numfields` parameter must match the number of arguments");
     }
 }
+
+/// As in Redis 8.8. In a script, a zero byte would cut off the rest of the error.
+#[test]
+fn errors_quote_a_name_up_to_its_first_zero_byte() {
+    check(
+        &mut Server::default(),
+        &[
+            ("XPENDING s\0x g\0y", "-NOGROUP No such key 's' or consumer group 'g'"),
+            ("XADD s\0x 1-1 f v", "1-1"),
+            ("XGROUP SETID s\0x g\0y 0", "-NOGROUP No such consumer group 'g' for key name 's'"),
+        ],
+    );
+}
