@@ -2,8 +2,7 @@
 //!
 //! The estimate is the size of the files, less what is deleted and still in them. Deletions add to the latter. Whenever
 //! compaction shrinks the files, that is taken to be deleted data leaving. It may have been overwritten data or better
-//! compression instead, so the estimate errs on the high side, but never above the files. These errors add up, and a
-//! cache would shrink by them, so everything is compacted when the tombstones suggest that much more is deleted.
+//! compression instead, so the estimate errs on the high side, but never above the files.
 //!
 //! The first estimate, after a start or for a new bound, can only guess what is deleted. If it is far above the bound,
 //! the excess is taken to be deleted until a compaction of everything has shown the truth. No key is evicted for it.
@@ -35,8 +34,6 @@ pub(super) fn is_far_over(guessed_bytes: u64, limit: u64) -> bool {
 pub struct DataSize {
     file_bytes: u64,
     deleted_bytes: u64,
-    /// A guess at what the tombstones in the files hide. It may be far too high, but its errors do not add up.
-    hidden_bytes: u64,
     /// All that was ever added to `deleted_bytes`.
     ever_deleted_bytes: u64,
     ever_flushed_bytes: u64,
@@ -82,13 +79,11 @@ impl DataSize {
         self.changed_bytes.is_none_or(|bytes| bytes > self.file_bytes / 64)
     }
 
-    /// Whether more is deleted than RocksDB's own compactions leave, the data has been replaced so often that garbage
-    /// may have gathered where they do not come, or the tombstones contradict the estimate.
+    /// Whether more is deleted than RocksDB's own compactions leave, or the data has been replaced so often that
+    /// garbage may have gathered where they do not come.
     pub fn is_doubtful(&self) -> bool {
-        let changed_bytes = self.changed_bytes.unwrap_or(self.ever_deleted_bytes);
-        let is_contradicted = self.hidden_bytes > self.deleted_bytes + self.file_bytes / 20;
         self.deleted_bytes > self.file_bytes / 3
-            || changed_bytes > if is_contradicted { self.file_bytes / 2 } else { 4 * self.file_bytes }
+            || self.changed_bytes.unwrap_or(self.ever_deleted_bytes) > 4 * self.file_bytes
     }
 
     fn note_flushed(&mut self, bytes: u64) {
@@ -321,10 +316,11 @@ impl DataSizes {
             let deleted_bytes = hidden_bytes.min(file_bytes / 6);
             let guessed_bytes = file_bytes - deleted_bytes;
             let first = DataSize { file_bytes, deleted_bytes, guessed_bytes, ..DataSize::default() };
-            let size = self.sizes.entry(of).or_insert(first);
-            // Tombstones are not counted by table, so they say little about one that has the smaller part of the files.
-            size.hidden_bytes = if file_bytes > space.live_bytes / 2 { hidden_bytes } else { 0 };
-            size.note_measured(file_bytes, hidden_bytes, measured.compactions == self.compactions);
+            self.sizes.entry(of).or_insert(first).note_measured(
+                file_bytes,
+                hidden_bytes,
+                measured.compactions == self.compactions,
+            );
         }
     }
 }
@@ -344,26 +340,6 @@ mod tests {
         assert_eq!(size.bytes(), 750);
         size.note_measured(600, 0, true);
         assert_eq!(size.bytes(), 600, "compaction has found more than was known");
-    }
-
-    #[test]
-    fn an_estimate_that_tombstones_contradict_is_checked_but_not_all_the_time() {
-        let doubted_after = |hidden_bytes| {
-            let mut size = DataSize {
-                file_bytes: 1000,
-                deleted_bytes: 100,
-                hidden_bytes,
-                changed_bytes: Some(0),
-                ..DataSize::default()
-            };
-            (1..100).find(|_| {
-                size.note_flushed(50);
-                size.note_deleted(50);
-                size.note_measured(1000, hidden_bytes, false);
-                size.is_doubtful()
-            })
-        };
-        assert_eq!([100, 200, 900].map(doubted_after), [Some(41), Some(6), Some(6)]);
     }
 
     #[test]
