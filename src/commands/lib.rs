@@ -186,6 +186,7 @@
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod acl;
+mod c_string;
 pub mod change;
 pub mod command;
 pub mod deprecated;

@@ -373,7 +373,7 @@ fn the_hit_rate_is_that_of_a_redis_with_as_many_keys() {
     assert!(keys.abs_diff(redis_keys) < keys / 20 && own >= of_redis - 0.03);
 }
 
-/// The bound does not count it.
+/// The bound leaves a fixed amount of room for RocksDB's log, and does not measure the file.
 #[test]
 fn the_log_of_rocksdb_does_not_grow_with_flushes() {
     let (server, mut client) = cache("allkeys-lru");

@@ -4,6 +4,7 @@
 
 use super::compare::Comparison;
 use super::{KeyArg, KeyArgs};
+use crate::c_string::until_zero;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits::SCAN_COUNT_MAX;
@@ -15,7 +16,7 @@ use std::ops::Range;
 
 /// An argument as Redis quotes it in an error: up to its first zero byte.
 pub(super) fn quoted(arg: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(arg.split(|byte| *byte == 0).next().unwrap_or_default())
+    String::from_utf8_lossy(until_zero(arg))
 }
 
 /// Parses a 64-bit integer by Redis's strict rules.
@@ -61,7 +62,7 @@ impl<'a> ScanOptions<'a> {
     /// allows blanks and a sign before the digits.
     pub fn cursor(text: &[u8]) -> Result<u64, ClientError> {
         const INVALID: ClientError = ClientError::fixed("ERR invalid cursor");
-        let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+        let text = until_zero(text);
         let (negative, digits) = match text.trim_ascii_start() {
             [b'-', digits @ ..] => (true, digits),
             [b'+', digits @ ..] => (false, digits),

@@ -1,6 +1,7 @@
 //! Replies as values of Lua, and values of Lua as replies, by Redis's rules.
 
 use super::state::RunState;
+use crate::c_string::until_zero;
 use haypile_base::resp::encode;
 use haypile_base::resp::number::parse_i64;
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
@@ -296,7 +297,7 @@ pub fn error(text: &[u8], out: &mut Vec<u8>) {
 
 /// Like Redis, which takes these texts for C strings, ends at a zero byte.
 fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
-    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = until_zero(text);
     out.push(kind);
     out.extend_from_slice(&one_line(text));
     out.extend_from_slice(b"\r\n");

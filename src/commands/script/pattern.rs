@@ -6,6 +6,7 @@
 use super::args::Args;
 use super::raised::at_call;
 use super::state::RunState;
+use crate::c_string::until_zero;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
@@ -124,11 +125,6 @@ fn substitute(state: &RunState, args: &Args<'_>) -> Result<(LuaString, usize)> {
     }
     out.extend_from_slice(&text[at..]);
     Ok((args.lua.create_string(out)?, count))
-}
-
-/// A pattern ends at a zero byte.
-fn until_zero(pattern: &[u8]) -> &[u8] {
-    pattern.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

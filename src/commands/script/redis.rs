@@ -4,6 +4,7 @@ use super::convert::{digits, error, number_of, to_lua, truncated};
 use super::raised::{Raised, SourceLine, table};
 use super::state::{Ended, RunState};
 use super::{LogLevel, Stopped};
+use crate::c_string::until_zero;
 use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::encode::general;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
@@ -149,7 +150,7 @@ fn error_reply(lua: &Lua, args: &MultiValue) -> Result<Table> {
     let (Some(Value::String(given)), 1) = (args.front(), args.len()) else { return single(lua, "err", args) };
     let given = given.as_bytes();
     // Redis takes it for a C string.
-    let text = given.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = until_zero(&given);
     let text = text.strip_prefix(b"-").unwrap_or(text);
     let reply = lua.create_table()?;
     match text.contains(&b' ') {
@@ -221,7 +222,7 @@ fn set_repl(args: &MultiValue) -> Result<()> {
 
 /// The reply for a script or function that has failed, with its name and the place of the error as Redis adds them.
 pub fn failure(text: &[u8], name: &str, place: Option<&SourceLine>) -> Vec<u8> {
-    let mut whole = text.split(|byte| *byte == 0).next().unwrap_or_default().to_vec();
+    let mut whole = until_zero(text).to_vec();
     if let Some((source, line)) = place {
         whole.extend_from_slice(format!(" script: {name}, on {source}:{line}.").as_bytes());
     }

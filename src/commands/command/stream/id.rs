@@ -1,5 +1,6 @@
 //! Parses ids of stream entries, and names of groups and consumers.
 
+use crate::c_string::until_zero;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
@@ -75,8 +76,7 @@ pub fn reply(id: StreamId) -> Reply {
 
 /// The argument up to its first zero byte, as C code reads it.
 fn text(arg: &[u8]) -> Result<&[u8], ClientError> {
-    let end = arg.iter().position(|byte| *byte == 0).unwrap_or(arg.len());
-    if arg.len() <= ID_MAX_BYTES { Ok(&arg[..end]) } else { Err(INVALID) }
+    if arg.len() <= ID_MAX_BYTES { Ok(until_zero(arg)) } else { Err(INVALID) }
 }
 
 fn parts(arg: &[u8], missing_seq: u64) -> Result<StreamId, ClientError> {

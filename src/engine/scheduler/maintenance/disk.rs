@@ -201,8 +201,8 @@ impl DiskSpace {
             let may_be_over = unflushed_bytes > (limit / 32).max(limit.saturating_sub(bound.data(of).bytes));
             // Writes also wait for unflushed data of slots that have gone to another primary since.
             let tables = &shard.data.bounded_tables;
-            let is_awaited = of.is_some_and(|table| tables.waits(table) && tables.bytes(table) > 0);
-            bound.is_refused(of) || may_be_over || is_awaited
+            let holds_up_writes = of.is_some_and(|table| tables.waits(table) && tables.bytes(table) > 0);
+            bound.is_refused(of) || may_be_over || holds_up_writes
         };
         let is_unflushed = shard.log.written() > flusher.persisted();
         let is_awaited = shard.room == Room::Awaited;
