@@ -20,7 +20,7 @@ pub struct Files {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FileSpace {
     pub live_bytes: u64,
-    /// With the files that compactions have replaced and readers still use.
+    /// With the files that compactions have replaced, and that readers or a checkpoint still keep.
     pub all_bytes: u64,
     /// The most that the next compactions write before they can delete their inputs.
     pub compaction_bytes: u64,
@@ -39,14 +39,14 @@ impl Files {
         self.open.set_level_sizes(flush_bytes.map_or(usual, |bytes| usual.within(bytes)))
     }
 
-    /// Takes about a microsecond for each file.
+    /// Takes about a microsecond for each file. Also deletes replaced files that nobody needs any more.
     pub fn space(&self) -> Result<FileSpace, StoreError> {
         let open = &self.open;
         let files = open.db.live_files().map_err(StoreError::of("listing the files"))?;
         let of = |family: Family| files.iter().filter(move |file| file.column_family_name == family.name());
         let mut space = FileSpace {
             live_bytes: bytes(files.iter()),
-            all_bytes: open.sum(TOTAL_SST_FILES_SIZE)?,
+            all_bytes: open.sum(TOTAL_SST_FILES_SIZE)? + self.delete_obsolete()?,
             is_compacting: open.count(Family::Row, NUM_RUNNING_COMPACTIONS)? > 0,
             row_bytes: entry_bytes(of(Family::Row)),
             element_bytes: entry_bytes(of(Family::Element).chain(of(Family::Piece))),
@@ -68,6 +68,25 @@ impl Files {
         }
         space.compaction_bytes += after_flush_bytes;
         Ok(space)
+    }
+
+    /// If a lookup or an ingestion is under way when a compaction ends, RocksDB keeps the compaction's inputs until the
+    /// end of the next one, and leaves them out of its total. Returns the size of those that cannot be deleted yet.
+    fn delete_obsolete(&self) -> Result<u64, StoreError> {
+        const DOING: &str = "deleting obsolete files";
+        let db = &self.open.db;
+        let obsolete_bytes = || {
+            let bytes = db.property_int_value("rocksdb.obsolete-sst-files-size");
+            bytes.map(Option::unwrap_or_default).map_err(StoreError::of(DOING))
+        };
+        if obsolete_bytes()? == 0 {
+            return Ok(0);
+        }
+        // Enabling deletions makes RocksDB look for such files. The calls nest, so a checkpoint keeps its files.
+        db.disable_file_deletions()
+            .and_then(|()| db.enable_file_deletions())
+            .map_err(StoreError::of(DOING))?;
+        obsolete_bytes()
     }
 
     /// The bytes in files for each byte of a row's key and value. Takes some microseconds for each file.
@@ -135,15 +154,63 @@ mod tests {
     use crate::store::key::Family;
     use crate::store::testing::{TestStore, compact_range};
     use crate::store::{Generation, Row};
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::time::{Duration, Instant};
+
+    fn with_rows(dir: &std::path::Path) -> TestStore {
+        let mut test = TestStore::open(dir);
+        let value = || Row::string(Vec::from_iter((0..1000).map(|_| fastrand::u8(..))));
+        (0..1000u32).for_each(|key| test.put(Generation(1), &key.to_be_bytes(), value()));
+        test.flush(1);
+        test
+    }
+
+    fn bytes_on_disk(files: &super::Files) -> u64 {
+        let entries = std::fs::read_dir(files.open.db.path()).unwrap().flatten();
+        let tables = entries.filter(|entry| entry.path().extension().is_some_and(|kind| kind == "sst"));
+        tables.flat_map(|entry| entry.metadata()).map(|file| file.len()).sum()
+    }
+
+    #[test]
+    fn replaced_files_count_while_a_checkpoint_keeps_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let test = with_rows(dir.path());
+        let files = test.store.files();
+        files.open.db.disable_file_deletions().unwrap();
+        compact_range(&test.store, Family::Row, None);
+        assert!(files.space().unwrap().all_bytes > 2_000_000);
+        assert!(bytes_on_disk(&files) > 2_000_000, "the checkpoint has lost its files");
+    }
+
+    #[test]
+    fn files_that_were_being_read_when_a_compaction_replaced_them_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let test = with_rows(dir.path());
+        let files = test.store.files();
+        for _ in 0..20 {
+            let is_compacted = AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !is_compacted.load(Relaxed) {
+                        files.open.db.multi_get([b"absent"; 1000]);
+                    }
+                });
+                compact_range(&test.store, Family::Row, None);
+                is_compacted.store(true, Relaxed);
+            });
+            let deadline = Instant::now() + Duration::from_secs(10);
+            while files.space().unwrap().live_bytes != bytes_on_disk(&files) {
+                assert!(Instant::now() < deadline, "{} bytes: {:?}", bytes_on_disk(&files), files.space());
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
+    }
 
     #[test]
     fn deleted_rows_that_a_snapshot_has_kept_in_the_last_level_are_removed_too() {
         let dir = tempfile::tempdir().unwrap();
-        let mut test = TestStore::open(dir.path());
+        let mut test = with_rows(dir.path());
         let (files, of) = (test.store.files(), Generation(1));
-        let value = || Row::string(Vec::from_iter((0..1000).map(|_| fastrand::u8(..))));
-        (0..1000u32).for_each(|key| test.put(of, &key.to_be_bytes(), value()));
-        test.flush(1);
         let snapshot = test.store.pin(true);
         (100..1000u32).for_each(|key| test.delete(of, &key.to_be_bytes()));
         test.flush(2);

@@ -32,9 +32,14 @@ pub(super) fn needs_placeholders(
     files.retain(|file| file.column_family_name == family.name() && overlaps(file));
     let bytes_on =
         |level| files.iter().filter(|file| file.level == level).map(|file| file.size as u64).sum::<u64>();
+    // RocksDB lets the new file pass another one if it fits between two of that one's keys.
+    let is_in_the_way = |file: &LiveFile| {
+        let is_around =
+            file.start_key.as_deref() < Some(&range.0[..]) && file.end_key.as_deref() > Some(&range.1[..]);
+        file.level < LAST_LEVEL - 1 && !is_around
+    };
     // One compaction may end before the file is ingested.
-    let may_be_empty =
-        files.iter().all(|file| file.level >= LAST_LEVEL - 1) && bytes_on(LAST_LEVEL - 1) <= sizes.compaction;
+    let may_be_empty = !files.iter().any(is_in_the_way) && bytes_on(LAST_LEVEL - 1) <= sizes.compaction;
     Ok(may_be_empty && bytes_on(LAST_LEVEL) > sizes.compaction)
 }
 
@@ -55,8 +60,33 @@ pub(super) fn write_placeholders(
 
 #[cfg(test)]
 mod tests {
+    use crate::store::key::{ElementKey, Family};
+    use crate::store::row::Version;
     use crate::store::testing::TestStore;
     use crate::store::{Cached, Generation, Row};
+
+    #[test]
+    fn a_file_does_not_pass_between_the_keys_of_an_earlier_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut test = TestStore::open(dir.path());
+        let (files, of) = (test.store.files(), Generation(1));
+        let db = &files.open.db;
+        db.set_options_cf(db.family(Family::Element), &[("disable_auto_compactions", "true")]).unwrap();
+        files.limit_compactions(Some(64 << 10)).unwrap();
+        for (lsn, subs) in (1..).zip([Vec::from_iter(0..2000u32), vec![0, 1999], vec![1, 1998]]) {
+            for sub in subs {
+                let value = Vec::from_iter((0..1000).map(|_| fastrand::u8(..)));
+                test.element(&ElementKey::new(of, b"k", Version(1), &sub.to_be_bytes()), &value);
+            }
+            test.flush(lsn);
+        }
+        let mut above_last = db.live_files().unwrap();
+        above_last.retain(|file| {
+            file.column_family_name == Family::Element.name() && file.level == super::LAST_LEVEL - 1
+        });
+        assert!(!above_last.is_empty());
+        assert!(above_last.iter().all(|file| file.start_key == file.end_key), "{above_last:?}");
+    }
 
     #[test]
     fn a_flush_after_a_full_compaction_puts_no_wide_file_right_above_the_last_level() {
