@@ -9,6 +9,7 @@ use super::sizes::Sizes;
 use rocksdb::properties::{NUM_RUNNING_COMPACTIONS, TOTAL_SST_FILES_SIZE};
 use rocksdb::{BottommostLevelCompaction, LiveFile, Range};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The files of one store.
 #[derive(Clone)]
@@ -46,12 +47,13 @@ impl Files {
         let of = |family: Family| files.iter().filter(move |file| file.column_family_name == family.name());
         let mut space = FileSpace {
             live_bytes: bytes(files.iter()),
-            all_bytes: open.sum(TOTAL_SST_FILES_SIZE)? + self.delete_obsolete()?,
+            all_bytes: open.sum(TOTAL_SST_FILES_SIZE)?,
             is_compacting: open.count(Family::Row, NUM_RUNNING_COMPACTIONS)? > 0,
             row_bytes: entry_bytes(of(Family::Row)),
             element_bytes: entry_bytes(of(Family::Element).chain(of(Family::Piece))),
             ..FileSpace::default()
         };
+        space.all_bytes += self.delete_obsolete(space.is_compacting)?;
         space.compaction_bytes = space.live_bytes.min(open.level_sizes(Family::Row).compaction);
         let mut after_flush_bytes = 0;
         for family in open.db.existing(Family::ALL) {
@@ -72,21 +74,23 @@ impl Files {
 
     /// If a lookup or an ingestion is under way when a compaction ends, RocksDB keeps the compaction's inputs until the
     /// end of the next one, and leaves them out of its total. Returns the size of those that cannot be deleted yet.
-    fn delete_obsolete(&self) -> Result<u64, StoreError> {
+    fn delete_obsolete(&self, is_compacting: bool) -> Result<u64, StoreError> {
         const DOING: &str = "deleting obsolete files";
         let db = &self.open.db;
         let obsolete_bytes = || {
             let bytes = db.property_int_value("rocksdb.obsolete-sst-files-size");
             bytes.map(Option::unwrap_or_default).map_err(StoreError::of(DOING))
         };
-        if obsolete_bytes()? == 0 {
-            return Ok(0);
+        let bytes = obsolete_bytes()?;
+        // A running compaction keeps all files that are newer than itself, and each try lists the whole directory.
+        if bytes == 0 || is_compacting && bytes == self.open.obsolete_bytes.load(Relaxed) {
+            return Ok(bytes);
         }
         // Enabling deletions makes RocksDB look for such files. The calls nest, so a checkpoint keeps its files.
         db.disable_file_deletions()
             .and_then(|()| db.enable_file_deletions())
             .map_err(StoreError::of(DOING))?;
-        obsolete_bytes()
+        obsolete_bytes().inspect(|left| self.open.obsolete_bytes.store(*left, Relaxed))
     }
 
     /// The bytes in files for each byte of a row's key and value. Takes some microseconds for each file.

@@ -22,6 +22,7 @@ use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
 use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Subdirectory of the store in which new files are built.
@@ -41,6 +42,8 @@ pub(super) struct OpenDb {
     pub blocks: Arc<BlockCache>,
     /// What the block cache was last told of this store's files, and their size on disk at that time.
     told: Mutex<(FileContents, u64)>,
+    /// The size of the obsolete files that the last try to delete them has left.
+    pub obsolete_bytes: AtomicU64,
     /// What the store was opened with, and what each family has now.
     pub usual_sizes: LevelSizes,
     level_sizes: Mutex<[LevelSizes; Family::ALL.len()]>,
@@ -104,6 +107,7 @@ impl OpenDb {
             large_indexes: LargeIndexes::new(options.memtable_target_bytes),
             blocks: shared.blocks.clone(),
             told: Mutex::default(),
+            obsolete_bytes: AtomicU64::new(0),
             usual_sizes,
             level_sizes: Mutex::new([usual_sizes; Family::ALL.len()]),
             system_copy: Mutex::new(system_copy),
