@@ -186,7 +186,6 @@
 #![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod acl;
-mod c_string;
 pub mod change;
 pub mod command;
 pub mod deprecated;

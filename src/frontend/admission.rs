@@ -9,6 +9,7 @@ use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::commands::full_name;
 use haypile_base::resp::args::Args;
+use haypile_base::util::until_zero;
 use haypile_commands::acl::Denied;
 use haypile_commands::acl::absent;
 use haypile_commands::command::{Group, flag};
@@ -257,6 +258,7 @@ fn fits_subscriptions(
 
 /// At most `max_bytes` bytes as text for an error line, without line ends.
 fn printable(bytes: &[u8], max_bytes: usize) -> String {
+    let bytes = until_zero(bytes);
     let shown = &bytes[..bytes.len().min(max_bytes)];
     String::from_utf8_lossy(shown).replace(['\r', '\n'], " ")
 }

@@ -320,6 +320,42 @@ fn spop_does_not_make_a_set_an_intset_again() {
 }
 
 #[test]
+fn errors_quote_an_argument_up_to_its_first_zero_byte() {
+    let Some(redis) = Options::redis_8() else { return };
+    let mut pair = Pair::of(Server::start(Options::shards(1)), redis);
+    for line in [
+        "CLIENT KILL USER @",
+        "CLIENT KILL TYPE @",
+        "CLIENT LIST TYPE @",
+        "CLIENT @",
+        "CONFIG @",
+        "@",
+        "NOPE @ x",
+        "CONFIG SET @ 1",
+        "REPLCONF @ 1",
+        "HELLO 2 @",
+        "ACL CAT @",
+        "ACL DRYRUN @ get a",
+        "ACL DRYRUN default @",
+        "ACL SETUSER u @",
+        "CLIENT SETINFO @ x",
+        "OBJECT @",
+        "XINFO @",
+        "FUNCTION LIST @",
+        "FUNCTION LOAD @ x",
+        "LATENCY GRAPH @",
+        "SCRIPT @",
+        "CLIENT TRACKING ON BCAST PREFIX @ PREFIX a",
+        "MEMORY @",
+        "COMMAND @",
+        "PUBSUB @",
+    ] {
+        let command: Vec<_> = line.split(' ').map(|word| word.replace('@', "a\0b").into_bytes()).collect();
+        assert_eq!(pair.ours.clients[0].must(&command), pair.theirs.clients[0].must(&command), "{line}");
+    }
+}
+
+#[test]
 fn restore_does_not_make_a_listpack_an_intset() {
     let Some(redis) = Options::redis_8() else { return };
     let mut pair = Pair::of(Server::start(Options::shards(1)), redis);

@@ -7,6 +7,7 @@ use super::{Config, Format, apply_file, file, foreign, role, shared, toml_file};
 use crate::error::ClientError;
 use crate::resp::glob;
 use crate::util::atomic_file;
+use crate::util::until_zero;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -110,7 +111,7 @@ pub fn failed(name: &str, why: &str) -> ClientError {
 
 /// An error reply is one line, whatever the client has sent.
 fn one_line(name: &str) -> String {
-    name.replace(['\r', '\n'], " ")
+    String::from_utf8_lossy(until_zero(name.as_bytes())).replace(['\r', '\n'], " ")
 }
 
 /// The file's text, updated with what CONFIG SET and REPLICAOF have changed. Comments, order and everything

@@ -26,3 +26,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// Text as Redis's C code reads it: the bytes before the first zero byte.
+pub fn until_zero(text: &[u8]) -> &[u8] {
+    text.split(|byte| *byte == 0).next().unwrap_or_default()
+}

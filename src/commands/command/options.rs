@@ -4,13 +4,13 @@
 
 use super::compare::Comparison;
 use super::{KeyArg, KeyArgs};
-use crate::c_string::until_zero;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits::SCAN_COUNT_MAX;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::{glob, number};
 use haypile_base::slot::TableId;
+use haypile_base::util::until_zero;
 use std::borrow::Cow;
 use std::ops::Range;
 

@@ -1,9 +1,9 @@
 //! Replies as values of Lua, and values of Lua as replies, by Redis's rules.
 
 use super::state::RunState;
-use crate::c_string::until_zero;
 use haypile_base::resp::encode;
 use haypile_base::resp::number::parse_i64;
+use haypile_base::util::until_zero;
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
 /// Nested tables beyond this are an error in the reply: this code calls itself, and tables can contain themselves.

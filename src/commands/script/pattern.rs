@@ -6,7 +6,7 @@
 use super::args::Args;
 use super::raised::at_call;
 use super::state::RunState;
-use crate::c_string::until_zero;
+use haypile_base::util::until_zero;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 

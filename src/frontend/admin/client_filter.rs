@@ -1,5 +1,6 @@
 //! Parses the filters of CLIENT LIST and CLIENT KILL: those of Redis, and those that Valkey has added.
 
+use super::words::one_line;
 use crate::request::Ctx;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -66,7 +67,7 @@ fn condition(ctx: &Ctx<'_>, not: &str, name: &[u8], value: Bytes) -> Result<Clie
     let only = |what: &str, known: &[u8]| match value.iter().all(|letter| known.contains(letter)) {
         true => Ok(value.clone()),
         false => {
-            let given = String::from_utf8_lossy(&value);
+            let given = one_line(&value);
             Err(ClientError::new(format!("ERR Unknown {what} found in the provided filter: {given}")))
         }
     };
@@ -97,7 +98,7 @@ fn condition(ctx: &Ctx<'_>, not: &str, name: &[u8], value: Bytes) -> Result<Clie
 }
 
 fn kind(name: &[u8]) -> Result<Bytes, ClientError> {
-    let name = String::from_utf8_lossy(name);
+    let name = one_line(name);
     match name.to_ascii_lowercase().as_str() {
         "normal" => Ok(Bytes::from_static(b"normal")),
         "master" | "primary" => Ok(Bytes::from_static(b"master")),
@@ -117,6 +118,6 @@ fn positive(what: &str, value: &[u8]) -> Result<u64, ClientError> {
 }
 
 fn user(name: &[u8]) -> Result<Bytes, ClientError> {
-    let no_user = || ClientError::new(format!("ERR No such user '{}'", String::from_utf8_lossy(name)));
+    let no_user = || ClientError::new(format!("ERR No such user '{}'", one_line(name)));
     users::now().named(name).map(|user| user.name.clone()).ok_or_else(no_user)
 }

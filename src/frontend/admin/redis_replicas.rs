@@ -1,6 +1,7 @@
 //! REPLCONF, PSYNC and SYNC: how a Redis, or a program that acts as one, becomes a replica of this node.
 
 use super::spec;
+use super::words::one_line;
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -92,7 +93,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         } else if args.is(at, "rdb-filter-only") {
             (peer.only_copy, peer.only_functions) = filter(value)?;
         } else {
-            let name = String::from_utf8_lossy(args.get(at)).into_owned();
+            let name = one_line(args.get(at));
             return Err(ClientError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
         }
     }
@@ -113,7 +114,7 @@ fn filter(value: &[u8]) -> Result<(bool, bool), ClientError> {
         b"" => Ok((true, false)),
         b"functions" => Ok((true, true)),
         other => {
-            let other = String::from_utf8_lossy(other).into_owned();
+            let other = one_line(other);
             Err(ClientError::new(format!("ERR Unsupported rdb-filter-only option: {other}")))
         }
     }

@@ -1,10 +1,10 @@
 //! Parses ids of stream entries, and names of groups and consumers.
 
-use crate::c_string::until_zero;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::until_zero;
 use haypile_storage::store::NAME_MAX_BYTES;
 use haypile_storage::store::row::StreamId;
 use std::ops::Range;
