@@ -128,6 +128,7 @@ rust-tools:
 build-tools:
 	@.ci/packages $(BUILD_PACKAGES)
 	@.ci/rocksdb $(ROCKSDB_LIB_DIR)
+	@.ci/checkout $(CARGO_TARGET_DIR)
 
 lint-tools:
 	@.ci/packages $(LINT_PACKAGES)

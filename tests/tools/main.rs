@@ -4,6 +4,7 @@ mod admin;
 mod bench;
 mod capture;
 mod check;
+mod checkouts;
 mod docs;
 mod host;
 mod house;
