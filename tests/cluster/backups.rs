@@ -391,6 +391,10 @@ fn nodes_that_name_the_location_differently_do_not_replace_all_backups() {
         eventually("the node has had its turn", || {
             cluster.tool("status").0.contains(&format!("{place}{ending}: 2"))
         });
+        // The status names one location, and this node would put its own back before the test has seen the next one.
+        cluster.nodes[node].terminate();
+        cluster.nodes[node].options.extra.pop();
+        cluster.nodes[node].restart();
     }
     assert_eq!(files_below(&dir.path().join("manifests")).len(), 1);
     assert!(

@@ -194,10 +194,15 @@ fn every_call_is_counted_once() {
 #[test]
 fn how_much_is_logged_can_be_changed() {
     let mut server = Server::start(Options::shards(1).with(&["--loglevel", "warning"]));
+    // A node may answer before it logs that it is ready, so each level gets a run of its own.
+    server.terminate();
+    let log = server.log_tail();
+    assert!(!log.contains("stopped") && !log.contains("ready"), "{log}");
+    server.restart();
     assert_eq!(server.client().ask("CONFIG SET loglevel notice"), Value::ok());
     server.terminate();
     let log = server.log_tail();
-    assert!(log.contains("stopped") && !log.contains("ready"), "{log}");
+    assert!(log.contains("stopped"), "{log}");
 }
 
 #[test]
