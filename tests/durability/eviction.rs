@@ -359,13 +359,13 @@ fn the_hit_rate_is_that_of_a_redis_with_as_many_keys() {
     let keys = server.client().ask("KEYS *").items().len();
     let redis = Server::start(Options::redis_8().unwrap_or_else(Options::redis));
     let mut client = redis.client();
+    // The buffer of the append-only file would count as used memory, and later make room for more keys.
+    assert_eq!(client.ask("CONFIG SET appendonly no"), Value::ok());
     each(&mut client, 0..keys, |key| args!["SET", format!("f{key:07}"), noise(key, 1000)]);
     let bytes = client.info("used_memory");
-    for line in [
-        "FLUSHALL",
-        "CONFIG SET appendonly no maxmemory-policy allkeys-lru",
-        &format!("CONFIG SET maxmemory {bytes}"),
-    ] {
+    for line in
+        ["FLUSHALL", "CONFIG SET maxmemory-policy allkeys-lru", &format!("CONFIG SET maxmemory {bytes}")]
+    {
         assert_eq!(client.ask(line), Value::ok());
     }
     let (of_redis, redis_keys) = (hit_rate(&mut client, 1000), client.ask("DBSIZE").int().unwrap() as usize);
