@@ -17,6 +17,12 @@ fn each_checkout_runs_its_own_program() {
             .unwrap();
         fs::write(checkout.join("src/main.rs"), format!("fn main() {{ print!({name:?}) }}")).unwrap();
     }
+    let mut without_make = Command::new(env!("CARGO"));
+    without_make
+        .args(["build", "--offline", "--target-dir"])
+        .arg(&target)
+        .current_dir(dir.path().join("first"));
+    assert!(without_make.status().unwrap().success());
     for (name, is_built) in [("second", true), ("first", true), ("first", false), ("second", true)] {
         let checkout = dir.path().join(name);
         let noted =
@@ -31,5 +37,16 @@ fn each_checkout_runs_its_own_program() {
             .unwrap();
         assert_eq!(ran.stdout, name.as_bytes(), "{ran:?}");
         assert_eq!(String::from_utf8_lossy(&ran.stderr).contains("Compiling"), is_built, "{ran:?}");
+    }
+}
+
+#[test]
+fn make_notes_the_checkout_before_it_builds() {
+    for goal in ["build", "serve", "test", "check", "sim"] {
+        let planned =
+            Command::new("make").args(["--dry-run", goal]).current_dir(repository()).output().unwrap();
+        let plan = String::from_utf8_lossy(&planned.stdout);
+        let (before_cargo, _) = plan.split_once("cargo ").unwrap_or_else(|| panic!("{planned:?}"));
+        assert!(before_cargo.contains(".ci/checkout "), "{goal}: {plan}");
     }
 }
