@@ -388,13 +388,15 @@ fn nodes_that_name_the_location_differently_do_not_replace_all_backups() {
         cluster.nodes[node].terminate();
         cluster.nodes[node].options.extra.push(format!("--cluster-backup={place}{ending}"));
         cluster.nodes[node].restart();
-        eventually("the node has had its turn", || {
-            cluster.tool("status").0.contains(&format!("{place}{ending}: 2"))
+        eventually("there is a backup", || {
+            cluster.nodes[0].log_tail_of(usize::MAX).contains("a backup of the cluster was made")
         });
-        // The status names one location, and this node would put its own back before the test has seen the next one.
-        cluster.nodes[node].terminate();
-        cluster.nodes[node].options.extra.pop();
-        cluster.nodes[node].restart();
+    }
+    // Each node finds the other's location in the status, and so takes a turn although a backup has just been made.
+    for node in &cluster.nodes[..2] {
+        eventually("the node has found the backup", || {
+            node.log_tail_of(usize::MAX).contains("no backup of the cluster is due yet")
+        });
     }
     assert_eq!(files_below(&dir.path().join("manifests")).len(), 1);
     assert!(

@@ -209,6 +209,11 @@ impl Turn {
         }
         // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
         if let Some(early_ms) = every_ms.checked_sub(time_ms.saturating_sub(last_ms)) {
+            tracing::info!(
+                location,
+                "no backup of the cluster is due yet: the last one is of {}",
+                shown(last_ms)
+            );
             self.report(Ok((writing.number, last_ms)));
             return Ok(Duration::from_millis(early_ms));
         }
