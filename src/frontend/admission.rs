@@ -9,7 +9,7 @@ use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::metrics::commands::full_name;
 use haypile_base::resp::args::Args;
-use haypile_base::util::until_zero;
+use haypile_base::util::quoted;
 use haypile_commands::acl::Denied;
 use haypile_commands::acl::absent;
 use haypile_commands::command::{Group, flag};
@@ -106,22 +106,22 @@ fn fits_restrictions(
 
 fn known(table: &CommandTable, args: &Args<'_>) -> Result<Run, ClientError> {
     table.find_call(args).ok_or_else(|| {
-        let name = printable(args.get(0), QUOTED_MAX_BYTES);
+        let name = quoted_start(args.get(0), QUOTED_MAX_BYTES);
         if let Some(feature) = absent::feature_of(&name.to_ascii_lowercase()) {
             return ClientError::new(format!(
                 "ERR unknown command '{name}': haypile does not support {feature}"
             ));
         }
-        let mut quoted = String::new();
+        let mut given = String::new();
         for arg in args.iter(1) {
-            if quoted.len() >= QUOTED_MAX_BYTES {
+            if given.len() >= QUOTED_MAX_BYTES {
                 break;
             }
-            let max_bytes = QUOTED_MAX_BYTES - quoted.len();
-            quoted.push_str(&format!("'{}' ", printable(arg, max_bytes)));
+            let max_bytes = QUOTED_MAX_BYTES - given.len();
+            given.push_str(&format!("'{}' ", quoted_start(arg, max_bytes)));
         }
         let lead = if args.len() > 1 { ", with args beginning with: " } else { "" };
-        ClientError::new(format!("ERR unknown command '{name}'{lead}{quoted}"))
+        ClientError::new(format!("ERR unknown command '{name}'{lead}{given}"))
     })
 }
 
@@ -131,13 +131,13 @@ pub fn right_arity(table: &CommandTable, run: Run, args: &Args<'_>) -> Result<()
     let one_word = spec.has(flag::ONE_WORD);
     let Some(row) = table.spec_of(run, args) else {
         if one_word {
-            let given = printable(args.get(1), QUOTED_MAX_BYTES).to_lowercase();
+            let given = quoted_start(args.get(1), QUOTED_MAX_BYTES).to_lowercase();
             return Err(ClientError::new(format!(
                 "ERR unknown or unsupported command '{}{given}'",
                 spec.name
             )));
         }
-        let given = printable(args.get(1), QUOTED_MAX_BYTES);
+        let given = quoted_start(args.get(1), QUOTED_MAX_BYTES);
         let name = spec.name.to_ascii_uppercase();
         return Err(ClientError::new(format!("ERR unknown subcommand '{given}'. Try {name} HELP.")));
     };
@@ -256,9 +256,6 @@ fn fits_subscriptions(
     )))
 }
 
-/// At most `max_bytes` bytes as text for an error line, without line ends.
-fn printable(bytes: &[u8], max_bytes: usize) -> String {
-    let bytes = until_zero(bytes);
-    let shown = &bytes[..bytes.len().min(max_bytes)];
-    String::from_utf8_lossy(shown).replace(['\r', '\n'], " ")
+fn quoted_start(arg: &[u8], max_bytes: usize) -> String {
+    quoted(&arg[..arg.len().min(max_bytes)]).into_owned()
 }

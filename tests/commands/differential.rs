@@ -320,7 +320,7 @@ fn spop_does_not_make_a_set_an_intset_again() {
 }
 
 #[test]
-fn errors_quote_an_argument_up_to_its_first_zero_byte() {
+fn errors_quote_zero_bytes_and_line_ends_as_in_redis() {
     let Some(redis) = Options::redis_8() else { return };
     let mut pair = Pair::of(Server::start(Options::shards(1)), redis);
     for line in [
@@ -349,9 +349,20 @@ fn errors_quote_an_argument_up_to_its_first_zero_byte() {
         "MEMORY @",
         "COMMAND @",
         "PUBSUB @",
+        "EXPIRE key 1 @",
     ] {
-        let command: Vec<_> = line.split(' ').map(|word| word.replace('@', "a\0b").into_bytes()).collect();
-        assert_eq!(pair.ours.clients[0].must(&command), pair.theirs.clients[0].must(&command), "{line}");
+        for arg in ["a\0b", "a\r\nb\r\n"] {
+            // Here Redis sends the line ends as they are, which breaks the protocol.
+            if line == "FUNCTION LIST @" && arg.ends_with('\n') {
+                continue;
+            }
+            let command: Vec<_> = line.split(' ').map(|word| word.replace('@', arg).into_bytes()).collect();
+            assert_eq!(
+                pair.ours.clients[0].must(&command),
+                pair.theirs.clients[0].must(&command),
+                "{line} with {arg:?}"
+            );
+        }
     }
 }
 

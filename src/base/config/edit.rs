@@ -7,7 +7,7 @@ use super::{Config, Format, apply_file, file, foreign, role, shared, toml_file};
 use crate::error::ClientError;
 use crate::resp::glob;
 use crate::util::atomic_file;
-use crate::util::until_zero;
+use crate::util::quoted;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -97,7 +97,7 @@ pub fn set(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static
 fn unknown(name: &str) -> ClientError {
     ClientError::new(format!(
         "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
-        one_line(name)
+        quoted(name.as_bytes())
     ))
 }
 
@@ -105,20 +105,15 @@ fn unknown(name: &str) -> ClientError {
 pub fn failed(name: &str, why: &str) -> ClientError {
     ClientError::new(format!(
         "ERR CONFIG SET failed (possibly related to argument '{}') - {why}",
-        one_line(name)
+        quoted(name.as_bytes())
     ))
-}
-
-/// An error reply is one line, whatever the client has sent.
-fn one_line(name: &str) -> String {
-    String::from_utf8_lossy(until_zero(name.as_bytes())).replace(['\r', '\n'], " ")
 }
 
 /// The file's text, updated with what CONFIG SET and REPLICAOF have changed. Comments, order and everything
 /// else stay. Only parameters that these commands can change are ever written, since flags given at startup
 /// will be given again at the next.
 pub fn rewrite(config: &Config, original: &[u8], format: Format) -> Result<Vec<u8>, ClientError> {
-    let failed = |why: String| ClientError::new(format!("ERR Rewriting config file: {}", one_line(&why)));
+    let failed = |why: String| ClientError::new(format!("ERR Rewriting config file: {why}"));
     let broken = |file::LineError { line, why }| failed(format!("line {line}: {why}"));
     let mut before = Config::default();
     apply_file(original, format, &mut before).map_err(broken)?;
@@ -142,5 +137,5 @@ pub fn rewrite_file(config: &Config, path: Option<&Path>) -> Result<(), ClientEr
     // A link's target is replaced, not the link.
     let path = fs::canonicalize(path).map_err(failed)?;
     atomic_file::replace(&path, &text).map_err(failed)?;
-    role::note_rewritten(config).map_err(|why| failed(io::Error::other(one_line(&why))))
+    role::note_rewritten(config).map_err(|why| failed(io::Error::other(why)))
 }

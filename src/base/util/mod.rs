@@ -19,6 +19,7 @@ pub mod time_slice;
 pub mod versioned;
 pub mod yielding;
 
+use std::borrow::Cow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Ignores poisoning, so the data must be consistent between any two statements.
@@ -30,4 +31,10 @@ pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Text as Redis's C code reads it: the bytes before the first zero byte.
 pub fn until_zero(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
+/// An argument as Redis quotes it in an error. Line ends are replaced when the error is encoded.
+#[doc(hidden)]
+pub fn quoted(arg: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(until_zero(arg))
 }

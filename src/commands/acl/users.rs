@@ -8,8 +8,8 @@ use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::TableId;
 use haypile_base::user_names::{DEFAULT, LIMITED};
+use haypile_base::util::quoted;
 use haypile_base::util::secret::Hashed;
-use haypile_base::util::until_zero;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -145,7 +145,7 @@ impl Users {
         })?;
         for rule in rules {
             user.apply(&rule, self.open_channels).map_err(|why| {
-                let rule = String::from_utf8_lossy(until_zero(&rule));
+                let rule = quoted(&rule);
                 error(format!("Error in ACL SETUSER modifier '{rule}': {why}"))
             })?;
         }

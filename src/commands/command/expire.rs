@@ -2,12 +2,13 @@
 //!
 //! Expired keys are invisible to every reader. The engine's maintenance deletes them later.
 
-use super::options::{TimeForm, int, quoted};
+use super::options::{TimeForm, int};
 use super::{Handler, KeyCommand, Spec, flag};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::Row;
 use haypile_storage::store::tx::Tx;
 
@@ -140,10 +141,8 @@ impl Condition {
     }
 }
 
-/// Quotes the option up to its first NUL byte, on one line.
 fn unsupported(option: &[u8]) -> ClientError {
-    let shown = quoted(option).replace(['\r', '\n'], " ");
-    ClientError::new(format!("ERR Unsupported option {shown}"))
+    ClientError::new(format!("ERR Unsupported option {}", quoted(option)))
 }
 
 /// The reply of TTL: -2 if the key does not exist, -1 if it has no expiry. Seconds are rounded to the nearest.

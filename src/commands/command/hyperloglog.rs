@@ -2,7 +2,6 @@
 //!
 //! Parses arguments and builds replies; `types::hyperloglog` knows the layout and the estimate.
 
-use super::options::quoted;
 use super::string::string_row;
 use super::{Group, KeyCommand, Keys, Spec, flag};
 use crate::types::hyperloglog::{Corrupted, Encoding, HyperLogLog, REGISTERS, Registers};
@@ -11,6 +10,7 @@ use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::{Form, Row};
 use haypile_storage::store::tx::{KeyRef, Tx};
 

@@ -2,12 +2,12 @@
 //!
 //! Replies are those of Redis after the same history of commands, as far as the row records it.
 
-use super::options::quoted;
 use super::{Group, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::any;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::{Body, Extra, Row};
 use haypile_storage::store::tx::{KeyRef, Tx};
 

@@ -11,13 +11,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::{glob, number};
 use haypile_base::slot::TableId;
 use haypile_base::util::until_zero;
-use std::borrow::Cow;
 use std::ops::Range;
-
-/// An argument as Redis quotes it in an error: up to its first zero byte.
-pub(super) fn quoted(arg: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(until_zero(arg))
-}
 
 /// Parses a 64-bit integer by Redis's strict rules.
 pub fn int(arg: &[u8]) -> Result<i64, ClientError> {

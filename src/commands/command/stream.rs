@@ -2,13 +2,14 @@
 //!
 //! Parses arguments and builds replies; `types::stream` knows how a stream is stored.
 
-use super::options::{int, quoted};
+use super::options::int;
 use super::{Group, KeyCommand, Spec, flag};
 use crate::types::stream::{self, Entry, Keep, NODE_ENTRIES, References, Stream, Trim};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::{KeyRef, Tx};
 use id::NewId;

@@ -4,7 +4,7 @@
 use super::source::{Flags, Sha, words};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
-use haypile_base::util::until_zero;
+use haypile_base::util::quoted;
 
 /// The source of a library, with the metadata in its first line.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ fn is_name(name: &[u8]) -> bool {
 }
 
 pub(super) fn quoting(before: &str, text: &[u8], after: &str) -> ClientError {
-    ClientError::new(format!("ERR {before}{}{after}", String::from_utf8_lossy(until_zero(text))))
+    ClientError::new(format!("ERR {before}{}{after}", quoted(text)))
 }
 
 /// A function as its library has registered it.

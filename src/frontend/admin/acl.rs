@@ -1,6 +1,6 @@
 //! ACL: users and what they may do. Users, rules and checks are defined in `haypile_commands::acl`.
 
-use super::words::{fields, one_line, too_many};
+use super::words::{fields, too_many};
 use super::{Sub, help, run_subcommand, shared, spec};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
@@ -9,8 +9,8 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
-use haypile_base::util::atomic_file;
 use haypile_base::util::secret;
+use haypile_base::util::{atomic_file, quoted};
 use haypile_commands::acl::log::{self, Entry};
 use haypile_commands::acl::selector::{Denied, Selector};
 use haypile_commands::acl::{User, Users, commands, users};
@@ -109,7 +109,7 @@ fn cat(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let names = match args.len() {
         2 => commands::CATEGORIES.into_iter().map(|name| Reply::text(&name[1..])).collect(),
         3 => {
-            let unknown = || ClientError::new(format!("ERR Unknown category '{}'", one_line(args.get(2))));
+            let unknown = || ClientError::new(format!("ERR Unknown category '{}'", quoted(args.get(2))));
             let category = commands::category(args.get(2)).ok_or_else(unknown)?;
             let all = commands::all().iter().filter(|command| command.categories & category != 0);
             all.map(|command| Reply::text(&command.name)).collect()
@@ -120,7 +120,7 @@ fn cat(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn dry_run(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let shown = |at| one_line(args.get(at));
+    let shown = |at| quoted(args.get(at));
     let users = users::now();
     let user = users.named(args.get(2));
     let user = user.ok_or_else(|| ClientError::new(format!("ERR User '{}' not found", shown(2))))?;

@@ -3,7 +3,7 @@
 //! LIST and KILL are requests to every core; `conn` selects the connections there with `filter_matches`.
 
 use super::replication::replication_request;
-use super::words::{one_line, too_many};
+use super::words::too_many;
 use super::{Sub, help, run_subcommand, spec, tell_all};
 use super::{client_filter, tracking};
 pub use crate::request::client_line::{Extras, client_line, filter_matches};
@@ -15,6 +15,7 @@ use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Connection;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -112,7 +113,7 @@ fn is_plain(name: &[u8]) -> bool {
 }
 
 fn setinfo(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let option = one_line(args.get(2));
+    let option = quoted(args.get(2));
     let field = if args.is(2, "lib-name") {
         &mut ctx.session.lib_name
     } else if args.is(2, "lib-ver") {

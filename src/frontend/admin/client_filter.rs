@@ -1,12 +1,12 @@
 //! Parses the filters of CLIENT LIST and CLIENT KILL: those of Redis, and those that Valkey has added.
 
-use super::words::one_line;
 use crate::request::Ctx;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::slot::TableId;
+use haypile_base::util::quoted;
 use haypile_commands::acl::users;
 use haypile_engine::scheduler::messages::{ClientCondition, ClientFilter};
 
@@ -67,7 +67,7 @@ fn condition(ctx: &Ctx<'_>, not: &str, name: &[u8], value: Bytes) -> Result<Clie
     let only = |what: &str, known: &[u8]| match value.iter().all(|letter| known.contains(letter)) {
         true => Ok(value.clone()),
         false => {
-            let given = one_line(&value);
+            let given = quoted(&value);
             Err(ClientError::new(format!("ERR Unknown {what} found in the provided filter: {given}")))
         }
     };
@@ -98,7 +98,7 @@ fn condition(ctx: &Ctx<'_>, not: &str, name: &[u8], value: Bytes) -> Result<Clie
 }
 
 fn kind(name: &[u8]) -> Result<Bytes, ClientError> {
-    let name = one_line(name);
+    let name = quoted(name);
     match name.to_ascii_lowercase().as_str() {
         "normal" => Ok(Bytes::from_static(b"normal")),
         "master" | "primary" => Ok(Bytes::from_static(b"master")),
@@ -118,6 +118,6 @@ fn positive(what: &str, value: &[u8]) -> Result<u64, ClientError> {
 }
 
 fn user(name: &[u8]) -> Result<Bytes, ClientError> {
-    let no_user = || ClientError::new(format!("ERR No such user '{}'", one_line(name)));
+    let no_user = || ClientError::new(format!("ERR No such user '{}'", quoted(name)));
     users::now().named(name).map(|user| user.name.clone()).ok_or_else(no_user)
 }

@@ -7,7 +7,7 @@
 mod members;
 mod view;
 
-use super::words::{fields, one_line};
+use super::words::fields;
 use super::{Sub, help, is_cluster, run_subcommand, spec};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
@@ -17,6 +17,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CLUSTER_SLOTS, CoreId, Slot, TableId};
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Cluster;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, FAST, LOADING, STALE};
@@ -258,7 +259,7 @@ fn line(ctx: &Ctx<'_>, members: &[Member], member: &Member) -> String {
 fn replicas(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let (members, id) = (topology(ctx).members, args.get(2));
     let Some(at) = members.iter().position(|member| member.id.as_bytes() == id) else {
-        let id = one_line(&id[..id.len().min(128)]);
+        let id = quoted(&id[..id.len().min(128)]);
         return Err(ClientError::new(format!("ERR Unknown node {id}")));
     };
     if members[at].is_replica {

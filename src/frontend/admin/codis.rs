@@ -5,7 +5,7 @@
 use super::connection::{database, log_in};
 use super::replication::replication_request;
 use super::spec;
-use super::words::{integer, one_line, tcp_port};
+use super::words::{integer, tcp_port};
 use crate::request::{Answer, Ctx, FrontCommand, FrontHandler, acl_log, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -15,6 +15,7 @@ use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{Slot, SlotHash, TableId};
+use haypile_base::util::quoted;
 use haypile_commands::acl::users;
 use haypile_commands::command::Group::Cluster;
 use haypile_commands::command::codis::acknowledgement;
@@ -339,11 +340,12 @@ fn at_once(
 
 fn target(args: &Args<'_>) -> Result<Peer, ClientError> {
     let port = tcp_port(args.get(2)).ok_or_else(|| invalid("port", args.get(2)))?;
-    Ok(Peer { host: one_line(args.get(1)), port })
+    // The host is shown in the log and in lines of status.
+    Ok(Peer { host: String::from_utf8_lossy(args.get(1)).replace(char::is_control, " "), port })
 }
 
 fn invalid(what: &str, arg: &[u8]) -> ClientError {
-    ClientError::new(format!("ERR invalid value of {what} ({})", one_line(arg)))
+    ClientError::new(format!("ERR invalid value of {what} ({})", quoted(arg)))
 }
 
 /// The names of keys, from argument `from` on.
@@ -434,7 +436,7 @@ fn select(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Ok(acknowledged(Err(why.error(&select).0.to_string())));
     }
     let table = parse_i64(args.get(1)).and_then(|number| database(ctx, number).ok());
-    let done = table.ok_or_else(|| format!("invalid DB index ({})", one_line(args.get(1))));
+    let done = table.ok_or_else(|| format!("invalid DB index ({})", quoted(args.get(1))));
     Ok(acknowledged(done.map(|table| ctx.session.table = table)))
 }
 

@@ -2,7 +2,7 @@
 //! written or when the socket closes.
 
 use super::transactions::forget_watched;
-use super::words::{fields, one_line};
+use super::words::fields;
 use super::{REDIS_VERSION, client, is_cluster, spec};
 use crate::request::{Answer, Ctx, FrontCommand, acl_log};
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
+use haypile_base::util::quoted;
 use haypile_commands::acl::users;
 use haypile_commands::command::Group::Connection;
 use haypile_commands::command::flag::{
@@ -255,7 +256,7 @@ impl<'a> Wanted<'a> {
                 wanted.name = Some(args.get(at + 1));
                 at += 2;
             } else {
-                let option = one_line(args.get(at));
+                let option = quoted(args.get(at));
                 return Err(ClientError::new(format!("ERR Syntax error in HELLO option '{option}'")));
             }
         }

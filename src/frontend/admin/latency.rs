@@ -1,6 +1,5 @@
 //! LATENCY: distributions of command times, and events that took longer than the threshold.
 
-use super::words::one_line;
 use super::{Sub, help, run_subcommand, spec, summed};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
@@ -8,6 +7,7 @@ use haypile_base::metrics::commands::{CommandStat, CommandStats, command_of};
 use haypile_base::metrics::latency::{Event, EventHistory, Events};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -87,7 +87,7 @@ fn reset(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 }
 
 fn graph(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let none = ClientError::new(format!("ERR No samples available for event '{}'", one_line(args.get(2))));
+    let none = ClientError::new(format!("ERR No samples available for event '{}'", quoted(args.get(2))));
     let Some(event) = named(args, 2) else { return Err(none) };
     Ok(request_events(move |ctx, events| match events.series(event) {
         series if series.samples.is_empty() => Reply::Error(none),

@@ -51,6 +51,7 @@ use haypile_base::metrics::CoreStats;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::SlotHash;
+use haypile_base::util::quoted;
 use haypile_commands::command::{Group, Keys, Spec};
 use haypile_engine::scheduler::messages::CoreRequest;
 
@@ -115,8 +116,7 @@ fn run_subcommand(subs: &[Sub], ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<An
     match subs.iter().find(|(name, _)| args.is(1, name)) {
         Some((_, run)) => run(ctx, args),
         None => {
-            let (command, given) =
-                (words::one_line(args.get(0)).to_ascii_uppercase(), words::one_line(args.get(1)));
+            let (command, given) = (quoted(args.get(0)).to_ascii_uppercase(), quoted(args.get(1)));
             Err(ClientError::new(format!("ERR unknown subcommand '{given}'. Try {command} HELP.")))
         }
     }

@@ -3,12 +3,13 @@
 
 use super::replication::replication_request;
 use super::spec;
-use super::words::{integer, one_line};
+use super::words::integer;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, NOSCRIPT, STALE};
 use haypile_engine::scheduler::messages::ReplicationRequest;
@@ -67,7 +68,7 @@ fn purge_logs_to(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientErr
     let file = String::from_utf8_lossy(args.get(1)).to_ascii_lowercase();
     let before = file.strip_prefix(FILE).and_then(|number| integer(number.as_bytes())).ok_or(INVALID)?;
     if args.len() == 3 && database(ctx, args.get(2)).is_none() {
-        return Err(ClientError::new(format!("ERR invalid DB for '{}'", one_line(args.get(2)))));
+        return Err(ClientError::new(format!("ERR invalid DB for '{}'", quoted(args.get(2)))));
     }
     Ok(cores::purge_logs(before).then(|_, staying| match staying.iter().sum() {
         0u64 => Ok(Reply::Ok.into()),

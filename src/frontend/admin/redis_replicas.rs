@@ -1,12 +1,12 @@
 //! REPLCONF, PSYNC and SYNC: how a Redis, or a program that acts as one, becomes a replica of this node.
 
 use super::spec;
-use super::words::one_line;
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, LOADING, NOSCRIPT, STALE};
 use haypile_commands::types::dump::Reader;
@@ -93,7 +93,7 @@ fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         } else if args.is(at, "rdb-filter-only") {
             (peer.only_copy, peer.only_functions) = filter(value)?;
         } else {
-            let name = one_line(args.get(at));
+            let name = quoted(args.get(at));
             return Err(ClientError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
         }
     }
@@ -114,7 +114,7 @@ fn filter(value: &[u8]) -> Result<(bool, bool), ClientError> {
         b"" => Ok((true, false)),
         b"functions" => Ok((true, true)),
         other => {
-            let other = one_line(other);
+            let other = quoted(other);
             Err(ClientError::new(format!("ERR Unsupported rdb-filter-only option: {other}")))
         }
     }

@@ -1,7 +1,7 @@
 //! EVAL, EVALSHA, SCRIPT, FCALL and FUNCTION. `program/script.rs` in `haypile-commands` knows how a script
 //! runs.
 
-use super::words::{fields, one_line, too_many};
+use super::words::{fields, too_many};
 use super::{Sub, help, is_cluster, run_subcommand, shared, spec};
 use crate::request::{Answer, Called, Ctx, FrontCommand};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_commands::change::{Change, LibraryChange};
 use haypile_commands::command::Group::Scripting;
 use haypile_commands::command::flag::{
@@ -130,7 +131,7 @@ fn function_flush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
 fn function_load(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let replace = args.len() > 3 && args.is(2, "replace");
     if args.len() != 3 + usize::from(replace) {
-        return Err(ClientError::new(format!("ERR Unknown option given: {}", one_line(args.get(2)))));
+        return Err(ClientError::new(format!("ERR Unknown option given: {}", quoted(args.get(2)))));
     }
     change_libraries(
         ctx,

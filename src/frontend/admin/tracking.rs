@@ -1,7 +1,7 @@
 //! CLIENT TRACKING and its related subcommands: a client that caches values is told when they change.
 
 use super::spec;
-use super::words::{fields, one_line};
+use super::words::fields;
 use crate::request::tracking::{Keeps, Redirect, Tracking, shown_redirect};
 use crate::request::{Answer, Ctx, cores};
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_commands::command::Group::Connection;
 use haypile_commands::command::Spec;
 use haypile_commands::command::flag::{LOADING, NOSCRIPT, STALE};
@@ -146,8 +147,8 @@ fn no_overlap<'b>(new: &[Bytes], before: impl Iterator<Item = &'b Bytes> + Clone
         if let Some((which, other)) = found {
             return Err(ClientError::new(format!(
                 "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
-                one_line(prefix),
-                one_line(other)
+                quoted(prefix),
+                quoted(other)
             )));
         }
     }

@@ -4,7 +4,7 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
-use haypile_base::util::until_zero;
+use haypile_base::util::quoted;
 
 /// None if the argument is no integer, or does not fit the type.
 pub fn integer<T: TryFrom<i64>>(arg: &[u8]) -> Option<T> {
@@ -15,14 +15,9 @@ pub fn tcp_port(arg: &[u8]) -> Option<u16> {
     integer(arg).filter(|port| *port > 0)
 }
 
-/// An argument as part of an error, which must stay one line. As in Redis, it ends at a zero byte.
-pub fn one_line(arg: &[u8]) -> String {
-    String::from_utf8_lossy(until_zero(arg)).replace(['\r', '\n'], " ")
-}
-
 /// Redis's error for more arguments than a subcommand takes.
 pub fn too_many(args: &Args<'_>) -> ClientError {
-    let (command, given) = (one_line(args.get(0)).to_ascii_uppercase(), one_line(args.get(1)));
+    let (command, given) = (quoted(args.get(0)).to_ascii_uppercase(), quoted(args.get(1)));
     ClientError::new(format!(
         "ERR unknown subcommand or wrong number of arguments for '{given}'. Try {command} HELP."
     ))

@@ -5,10 +5,11 @@
 //! replicas.
 
 use crate::command::expire::Condition;
-use crate::command::options::{TimeForm, int, quoted};
+use crate::command::options::{TimeForm, int};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
+use haypile_base::util::quoted;
 use haypile_storage::store::tx::Scope;
 use std::ops::Range;
 

@@ -2,7 +2,6 @@
 
 use super::group::idle_since;
 use super::{ONE_KEY, entry_reply, group_of, id, open_consumer};
-use crate::command::options::quoted;
 use crate::command::{KeyCommand, Spec, flag};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::parse_i64;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 

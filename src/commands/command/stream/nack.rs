@@ -1,12 +1,13 @@
 //! XNACK: gives pending entries back to their group, where any consumer can claim them at once.
 
 use super::{ONE_KEY, group_of, id};
-use crate::command::options::{int, quoted};
+use crate::command::options::int;
 use crate::command::{KeyCommand, Spec, flag};
 use crate::types::stream::{DELIVERIES_MAX, Pending};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::util::quoted;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
