@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::error::ClientError;
+use crate::resp::encode::{Protocol, encode};
+use crate::resp::reply::Reply;
 use std::io::Write;
 
 fn load(args: &[&str]) -> Result<Loaded, ConfigError> {
@@ -459,7 +461,9 @@ fn config_set_refuses_in_redis_words() {
         ),
     ] {
         let mut changed = config.clone();
-        assert_eq!(change(&mut changed, pairs), Err(expect), "{pairs:?}");
+        let (error, mut sent) = (change(&mut changed, pairs).unwrap_err(), Vec::new());
+        encode(&Reply::Error(ClientError::new(error)), Protocol::Resp2, &mut sent);
+        assert_eq!(String::from_utf8_lossy(&sent), format!("-{expect}\r\n"), "{pairs:?}");
         assert_eq!(changed, config, "{pairs:?} changed something");
     }
 }
