@@ -104,6 +104,18 @@ fn the_first_table_becomes_async_whatever_the_flags_say() {
 }
 
 #[test]
+fn a_new_table_that_can_lose_more_than_the_first_is_warned_of() {
+    let cluster = Cluster::start(3, &options().with(&["--cluster-consistency", "majority"]));
+    let said = cluster.must("table add orders");
+    let (_, advice) = said.split_once("haypile cluster table set ").expect(&said);
+    set(&cluster, advice.trim_end());
+    assert!(cluster.tool("status").0.contains("orders (3 copies, majority)"));
+    assert_eq!(cluster.must("table add bank --consistency majority"), "table 2: SELECT 2 opens it\n");
+    set(&cluster, "0 --consistency async");
+    assert_eq!(cluster.must("table add cache"), "table 3: SELECT 3 opens it\n");
+}
+
+#[test]
 fn a_table_is_called_majority_when_it_survives_the_loss_of_a_node() {
     let mut cluster = Cluster::start(3, &options());
     cluster.must("table add orders --copies 1");

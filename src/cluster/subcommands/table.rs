@@ -146,6 +146,7 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             if slots != tables.map.slots() {
                 tables.all_know("tables with their own number of slots")?;
             }
+            let is_weaker = consistency == "async" && tables.settings(FIRST)?.1 == "majority";
             let password = if ask_password { read_password()? } else { None };
             let others = UnknownFields::default();
             let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
@@ -158,6 +159,12 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             })?;
             await_table(&of, number, true)?;
             println!("{text}");
+            if is_weaker {
+                eprintln!(
+                    "haypile: unlike table 0, {name} is async, so a failover can lose its last writes. To prevent \
+                     that: haypile cluster table set {name} --consistency majority"
+                );
+            }
         }
         TableCommand::List { of } => print!("{}", Tables::read(&of)?.shown()?),
         TableCommand::Set { name, copies, consistency, layout, max_disk_bytes, rename, ask_password, of } => {
