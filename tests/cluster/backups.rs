@@ -474,6 +474,15 @@ fn a_cluster_that_has_lost_half_of_its_nodes_with_one_rack_is_backed_up() {
 }
 
 #[test]
+fn a_restore_says_what_is_missing() {
+    let (cluster, (_dir, place)) = (one_node(), location());
+    backup(&cluster, &place);
+    refused(cluster.tool(&format!("restore {place} --table 0 --as old --copies 3")), "or give --copies 1");
+    assert_eq!(cluster.nodes[0].client().ask("CONFIG SET masterauth pw requirepass pw"), Value::ok());
+    refused(cluster.tool(&format!("restore {place}")), "HAYPILE_PASSWORD");
+}
+
+#[test]
 fn a_removed_table_comes_back_with_its_number() {
     let (cluster, (_dir, place)) = (one_node(), location());
     cluster.must("table add jobs --copies 1");
@@ -516,6 +525,16 @@ fn scheduled_backups_keep_their_number_and_say_when_they_fail() {
     assert!(!dir.path().join("nightly/haypile-cluster.json").exists());
     cluster.must("config unset cluster_backup");
     eventually("the failure is over", || !cluster.tool("status").0.contains("the last attempt has failed"));
+}
+
+#[test]
+fn scheduled_backups_say_that_their_directory_is_missing() {
+    let (cluster, (dir, place)) = (one_node(), location());
+    cluster.must(&format!("config set cluster_backup {place}/nightly"));
+    eventually("it shows the date of a backup", || cluster.tool("status").0.contains("nightly: 20"));
+    fs::rename(dir.path().join("nightly"), dir.path().join("away")).unwrap();
+    cluster.must("config set cluster_backup_seconds 1");
+    eventually("it says why", || cluster.tool("status").0.contains("nightly: No such file or directory"));
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn a_busy_cluster_has_equal_copies_and_misses_a_node_that_is_down() {
     under_load(&cluster.nodes[0], || assert_scrub(&all, 0, "slots compared"));
     assert_eq!(cluster.nodes.iter().map(|node| node.client().info("compared_slots")).sum::<u64>(), 64);
     eventually("the status has the age", || {
-        cluster.tool("status").0.contains(" min ago; last good backup: none")
+        cluster.tool("status").0.contains(" min ago; last good backup or archive: none")
     });
     cluster.nodes[2].terminate();
     assert_scrub(&all, 1, &format!("not compared with all their copies: {}", cluster.nodes[2].address()));

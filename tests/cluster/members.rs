@@ -54,7 +54,8 @@ fn a_gone_node_is_replaced_by_one_that_has_joined_later() {
     let told = format!("{} has been silent since ", nodes[0].address());
     eventually("it is said that nobody can replace it", || {
         let text = registry.status().0;
-        text.contains(&told) && text.contains("slots 0-1023 lack a copy, and no other node has space for it")
+        text.contains(&told)
+            && text.contains("slots 0-1023 lack a copy, and no other node has space for it: add a node")
     });
     nodes.push(Server::start(registry.options().with(&options)));
     eventually("the new node has copies", || copies(&registry, &nodes[3]) == 1024);

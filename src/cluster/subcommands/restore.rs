@@ -78,8 +78,9 @@ impl Target {
             }
             if nodes.len() < nodes_for(*copies) {
                 let (needed, there) = (nodes_for(*copies), nodes.len());
+                let most = (1..*copies).rfind(|fewer| nodes_for(*fewer) <= there).unwrap_or(1);
                 return Err(format!(
-                    "table {saved} has {copies} copies, which need {needed} nodes, and {there} are there: start more, or give --copies"
+                    "table {saved} has {copies} copies, which need {needed} nodes, and {there} are there: start more, or give --copies {most}"
                 ));
             }
             for (_, Entry { address, tables, holds, .. }) in entries(found)? {

@@ -143,7 +143,7 @@ fn ages(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>) -> 
     };
     let line = |(id, of): (&&str, &Findings)| {
         format!(
-            "last scrub of {}: {}; last good backup: {}",
+            "last scrub of {}: {}; last good backup or archive: {}",
             nodes[*id].0,
             age(of.scrubbed_s),
             age(of.backed_up_s)

@@ -145,7 +145,7 @@ fn progress(map: &Map, known: &Inventory, plan: &Plan, votes: impl Fn(&str) -> b
     let mut lines = Vec::new();
     if !plan.lacking.is_empty() {
         let slots = set::shown_all(&plan.lacking);
-        lines.push(format!("slots {slots} lack a copy, and no other node has space for it"));
+        lines.push(format!("slots {slots} lack a copy, and no other node has space for it: add a node"));
     }
     if !plan.kept_out.is_empty() {
         let slots = set::shown_all(&plan.kept_out);
@@ -250,9 +250,9 @@ fn describe_outsider(entry: &Entry) -> String {
 fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms: u64) -> String {
     let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
     let then = match (state, wait_ms) {
-        (NodeState::Gone, _) => "others copy what it had".to_owned(),
+        (NodeState::Gone, _) => "spare nodes, if any, copy what it had".to_owned(),
         (_, 0) => "its slots are not copied elsewhere, since cluster_replace_seconds is 0".to_owned(),
-        _ => format!("others copy what it has from {} on", time_shown(since_ms + wait_ms)),
+        _ => format!("spare nodes, if any, copy what it has from {} on", time_shown(since_ms + wait_ms)),
     };
     format!("{address} has been silent since {}: {then}", time_shown(since_ms))
 }

@@ -84,8 +84,9 @@ impl Location {
             Location { store, bucket, root, shown, retries, notes: None, directories: Arc::default() }
         };
         let Some((scheme, rest)) = text.split_once("://") else {
-            let made = if creates { make_dir(text) } else { Ok(()) };
-            let store = made
+            // The store's own error would not say that the directory is missing.
+            let found = if creates { make_dir(text) } else { fs::metadata(text).map(drop) };
+            let store = found
                 .map_err(|error| error.to_string())
                 .and_then(|()| LocalFileSystem::new_with_prefix(text).map_err(|error| error.to_string()));
             let store = store.map_err(|why| format!("{text}: {why}"))?;

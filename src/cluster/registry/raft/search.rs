@@ -107,9 +107,10 @@ impl Search {
                 self.heard.values().filter_map(|of| Some(&**of.as_ref().err()?)).collect();
             return match failed.is_empty() {
                 true => "the nodes that keep the registry have no leader yet".to_owned(),
-                false if failed.iter().any(|why| is_login_refused(why)) => {
-                    format!("no leader of the registry answers: {}", failed.join("; "))
-                }
+                false if failed.iter().any(|why| is_login_refused(why)) => format!(
+                    "the nodes refuse the login (-a or HAYPILE_PASSWORD for a tool, masterauth for a node): {}",
+                    failed.join("; ")
+                ),
                 false => format!(
                     "no leader of the registry answers: {}. The cluster's address must name a node that runs",
                     failed.join("; ")
