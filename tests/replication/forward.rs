@@ -335,6 +335,43 @@ fn a_pause_of_the_other_node_ends_no_wait() {
     );
 }
 
+/// Pauses `right`, and sends it more through `left` than its sockets take. Each client awaits 15 replies.
+fn fill_links(left: &Server, right: &Server) -> Vec<Client> {
+    // One client alone may not have enough commands under way.
+    let mut writers: Vec<Client> = (0..200).map(|_| left.client()).collect();
+    let pushes = vec![args!["RPUSH", key("list", true), "x".repeat(4_000)]; 15];
+    assert_eq!(right.client().ask("CLIENT PAUSE 600000 WRITE"), Value::ok());
+    for writer in &mut writers {
+        writer.send_all(pushes.iter().map(Vec::as_slice)).expect("it is connected");
+    }
+    // Longer than the kernel waits for a machine that is gone.
+    thread::sleep(Duration::from_secs(15));
+    writers
+}
+
+#[test]
+fn writes_outlast_a_pause_of_the_other_node_that_fills_their_links() {
+    let (left, right) = pair();
+    let writers = fill_links(&left, &right);
+    assert_eq!(right.client().ask("CLIENT UNPAUSE"), Value::ok());
+    for mut writer in writers {
+        for _ in 0..15 {
+            assert_eq!(writer.read().expect("it is answered").error_text(), "");
+        }
+    }
+    assert_eq!(right.client().must(&args!["LLEN", key("list", true)]), Value::Int(3_000));
+}
+
+/// Otherwise the kernel would deliver their writes minutes later.
+#[test]
+fn full_links_are_reset_when_they_end() {
+    let (mut left, right) = pair();
+    let _writers = fill_links(&left, &right);
+    assert!(has_unread_input(&right));
+    left.kill9();
+    eventually("the connections are gone", || !has_unread_input(&right));
+}
+
 /// Whether a client of this node has sent bytes that the node has not read.
 fn has_unread_input(node: &Server) -> bool {
     const ESTABLISHED: &str = "01";

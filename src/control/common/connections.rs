@@ -51,7 +51,7 @@ pub async fn connect_there(
 }
 
 /// Makes the kernel end the connection if the other machine is gone. There can be no other timeout, since a
-/// forwarded command may take any time.
+/// forwarded command may take any time. On links for commands, the core lifts it while the window is closed.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_user_timeout(Some(limits::FORWARD_SILENCE))?;

@@ -11,6 +11,7 @@ use super::client::connection::{ConnIndex, Connection};
 use super::client::{counts, encrypted, fairness, limited};
 use super::core::Core;
 use super::lane::LaneMessage;
+use super::nodes::forward::links::windows;
 use super::nodes::{distributed, subscribers};
 use super::stats::observe;
 use super::stats::timing::Stages;
@@ -172,6 +173,7 @@ impl Serving {
         if monotonic_ms >= *idle_check_ms {
             *idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
             self.core.connections.queue_paused();
+            windows::adjust_timeouts(&mut self.core.forwarding, &self.core.connections, &self.ring);
             self.end_idle(monotonic_ms);
         }
         Ok(())

@@ -24,6 +24,7 @@ mod tests;
 
 pub use buffers::RecvBuf;
 pub use kernel::Backend;
+pub use options::SendQueue;
 
 use super::doorbell::Doorbell;
 use buffers::RecvBuffers;
@@ -252,6 +253,18 @@ impl SocketRing {
     /// twice that time. 0 disables it.
     pub fn set_keepalive(&self, id: SocketId, idle_secs: u32) -> io::Result<()> {
         options::set_keepalive(&self.known(id)?.stream, Duration::from_secs(u64::from(idle_secs)))
+    }
+
+    /// How long the peer may leave data unacknowledged, or its window closed. With None, closing the socket drops
+    /// what is unsent, which could otherwise arrive minutes later.
+    pub fn set_user_timeout(&self, id: SocketId, timeout: Option<Duration>) -> io::Result<()> {
+        let socket = socket2::SockRef::from(&self.known(id)?.stream);
+        socket.set_linger(timeout.is_none().then_some(Duration::ZERO))?;
+        socket.set_tcp_user_timeout(timeout)
+    }
+
+    pub fn send_queue(&self, id: SocketId) -> io::Result<SendQueue> {
+        options::send_queue(&self.known(id)?.stream)
     }
 
     /// Keeps the connection open until the process has ended, even if the socket is closed.

@@ -21,6 +21,31 @@ pub(super) fn set_keepalive(socket: impl AsFd, idle: Duration) -> io::Result<()>
 
 /// How long ago data was last sent. Window probes to a peer that reads nothing do not count.
 pub(super) fn last_sent(socket: impl AsFd) -> io::Result<Duration> {
+    Ok(Duration::from_millis(u64::from(tcp_info(socket)?.tcpi_last_data_sent)))
+}
+
+/// What becomes of the bytes that the kernel has taken for a TCP socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendQueue {
+    Empty,
+    Unacknowledged,
+    /// The peer's machine answers, but has no room for them.
+    WindowClosed,
+}
+
+pub(super) fn send_queue(socket: impl AsFd) -> io::Result<SendQueue> {
+    let info = tcp_info(socket)?;
+    // The answer to the last window probe may be on its way.
+    let answers = info.tcpi_probes <= 1;
+    Ok(match (info.tcpi_unacked, info.tcpi_notsent_bytes, info.tcpi_snd_wnd) {
+        (0, 0, _) => SendQueue::Empty,
+        // With nothing in flight, the rest waits for a window, although a small one may be open.
+        (0, _, _) | (_, _, 0) if answers => SendQueue::WindowClosed,
+        _ => SendQueue::Unacknowledged,
+    })
+}
+
+fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
     let fd = socket.as_fd().as_raw_fd();
     let mut info = std::mem::MaybeUninit::<libc::tcp_info>::zeroed();
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
@@ -31,10 +56,7 @@ pub(super) fn last_sent(socket: impl AsFd) -> io::Result<Duration> {
         let place = info.as_mut_ptr().cast();
         (libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, place, &raw mut length), info.assume_init())
     };
-    match result {
-        0 => Ok(Duration::from_millis(u64::from(info.tcpi_last_data_sent))),
-        _ => Err(io::Error::last_os_error()),
-    }
+    if result == 0 { Ok(info) } else { Err(io::Error::last_os_error()) }
 }
 
 fn set(socket: impl AsFd, level: i32, option: i32, value: i32) -> io::Result<()> {

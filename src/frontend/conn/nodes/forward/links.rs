@@ -8,6 +8,7 @@
 mod own;
 mod shared;
 pub(super) mod tracking;
+pub(crate) mod windows;
 
 use self::tracking::LinkTracking;
 use super::batch::{BatchCommand, EncodedReplies, ForwardBatch};
@@ -86,6 +87,8 @@ struct Link {
     owes: usize,
     /// The link has something to send, and further commands of this turn can join it.
     is_open: bool,
+    /// The other machine may not have acknowledged all bytes yet: see `links/windows.rs`.
+    is_sending: bool,
     received: BytesMut,
     ends: ReplyEnds,
     /// The other node's first error for a command inside a transaction.
@@ -160,6 +163,7 @@ impl Link {
             sent: VecDeque::new(),
             owes: 0,
             is_open: false,
+            is_sending: false,
             received: BytesMut::new(),
             ends: ReplyEnds::default(),
             refusal: None,
@@ -410,7 +414,7 @@ impl Forwarding {
     pub fn send(&mut self, connections: &mut Connections) {
         for number in std::mem::take(&mut self.written) {
             let Some(link) = self.links.get_mut(&number) else { continue };
-            link.is_open = false;
+            (link.is_open, link.is_sending) = (false, true);
             if let Some(node) = self.nodes.get_mut(&link.peer) {
                 node.shared.end_turn();
             }
