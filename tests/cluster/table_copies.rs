@@ -111,8 +111,9 @@ fn a_new_table_that_can_lose_more_than_the_first_is_warned_of() {
     set(&cluster, advice.trim_end());
     assert!(cluster.tool("status").0.contains("orders (3 copies, majority)"));
     assert_eq!(cluster.must("table add bank --consistency majority"), "table 2: SELECT 2 opens it\n");
+    assert_eq!(cluster.must("table add scratch --copies 1"), "table 3: SELECT 3 opens it\n");
     set(&cluster, "0 --consistency async");
-    assert_eq!(cluster.must("table add cache"), "table 3: SELECT 3 opens it\n");
+    assert_eq!(cluster.must("table add cache"), "table 4: SELECT 4 opens it\n");
 }
 
 #[test]

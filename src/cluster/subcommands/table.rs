@@ -146,7 +146,7 @@ pub fn run(what: TableCommand) -> Result<ExitCode, String> {
             if slots != tables.map.slots() {
                 tables.all_know("tables with their own number of slots")?;
             }
-            let is_weaker = consistency == "async" && tables.settings(FIRST)?.1 == "majority";
+            let is_weaker = copies > 1 && consistency == "async" && tables.settings(FIRST)?.1 == "majority";
             let password = if ask_password { read_password()? } else { None };
             let others = UnknownFields::default();
             let added = AddedTable { number, name: name.clone(), copies, consistency, password, others };
