@@ -55,6 +55,7 @@ fn a_gone_node_is_replaced_by_one_that_has_joined_later() {
     eventually("it is said that nobody can replace it", || {
         let text = registry.status().0;
         text.contains(&told)
+            && text.contains(": its slots are copied to nodes that lack them, if any")
             && text.contains("slots 0-1023 lack a copy, and no other node has space for it: add a node")
     });
     nodes.push(Server::start(registry.options().with(&options)));

@@ -250,9 +250,12 @@ fn describe_outsider(entry: &Entry) -> String {
 fn describe_silent(cluster: &Cluster, address: &str, state: NodeState, since_ms: u64) -> String {
     let wait_ms = 1_000 * u64::from(cluster.cores.config().cluster_replace_seconds);
     let then = match (state, wait_ms) {
-        (NodeState::Gone, _) => "spare nodes, if any, copy what it had".to_owned(),
+        (NodeState::Gone, _) => "its slots are copied to nodes that lack them, if any".to_owned(),
         (_, 0) => "its slots are not copied elsewhere, since cluster_replace_seconds is 0".to_owned(),
-        _ => format!("spare nodes, if any, copy what it has from {} on", time_shown(since_ms + wait_ms)),
+        _ => format!(
+            "from {} on, its slots are copied to nodes that lack them, if any",
+            time_shown(since_ms + wait_ms)
+        ),
     };
     format!("{address} has been silent since {}: {then}", time_shown(since_ms))
 }
