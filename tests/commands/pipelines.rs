@@ -3,6 +3,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::nodes::eventually;
 use std::io::Write;
 use std::thread;
 use std::time::Duration;
@@ -110,6 +111,55 @@ fn nothing_runs_behind_shutdown() {
     assert!(server.wait_for_end().success());
     server.restart();
     assert_eq!(server.client().ask("GET k"), Value::NilBulk);
+}
+
+fn pushes(count: usize) -> String {
+    resp(&["RPUSH", "pushed", &"x".repeat(4_000)]).repeat(count)
+}
+
+fn with_client_buffers_of(size: &str) -> Server {
+    Server::start(Options::shards(2).with(&["--maxmemory-clients", size]))
+}
+
+#[test]
+fn nothing_runs_for_a_client_that_has_left_while_its_long_pipeline_waited() {
+    let server = with_client_buffers_of("64MiB");
+    let mut admin = server.client();
+    for first in ["BLPOP jobs 0", "WAIT 1 0", "CLIENT PAUSE 600000 WRITE"] {
+        // The first is more than the kernel takes. The second is just enough that the server stops reading.
+        for (no_evict, count) in [("off", 2_500), ("on", 66)] {
+            let mut client = server.client();
+            assert_eq!(client.ask(&format!("CLIENT NO-EVICT {no_evict}")), Value::ok());
+            client.tcp().set_write_timeout(Some(Duration::from_secs(30))).unwrap();
+            client.write_raw(format!("{first}\r\n{}", pushes(count)).as_bytes()).expect(first);
+            eventually("it waits", || admin.info("blocked_clients") == 1);
+            thread::sleep(Duration::from_millis(200));
+            client.end_writing().unwrap();
+            eventually("it is gone", || admin.info("connected_clients") == 1);
+            assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
+            assert_eq!(admin.ask("RPUSH jobs one"), Value::Int(1));
+            assert_eq!(admin.ask("LPOP jobs"), Value::bulk("one"), "{first}");
+            assert_eq!(admin.ask("LLEN pushed"), Value::Int(0), "{first}");
+        }
+    }
+}
+
+#[test]
+fn pipelines_that_are_larger_than_the_buffers_of_clients_outlast_a_pause() {
+    let server = with_client_buffers_of("32MiB");
+    let (mut admin, pipeline) = (server.client(), pushes(4_000));
+    assert_eq!(admin.ask("CLIENT PAUSE 3000 WRITE"), Value::ok());
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            let (mut client, pipeline) = (server.client(), pipeline.as_bytes());
+            client.set_timeout(Duration::from_secs(30));
+            scope.spawn(move || {
+                client.write_raw(pipeline).unwrap();
+                (0..4_000).for_each(|_| assert_eq!(client.read().unwrap().error_text(), ""));
+            });
+        }
+    });
+    assert_eq!(admin.ask("LLEN pushed"), Value::Int(16_000));
 }
 
 #[test]

@@ -362,14 +362,18 @@ fn writes_outlast_a_pause_of_the_other_node_that_fills_their_links() {
     assert_eq!(right.client().must(&args!["LLEN", key("list", true)]), Value::Int(3_000));
 }
 
-/// Otherwise the kernel would deliver their writes minutes later.
+/// They could overwrite what their clients have written since.
 #[test]
-fn full_links_are_reset_when_they_end() {
+fn the_writes_of_full_links_that_have_ended_do_not_run_after_a_pause() {
     let (mut left, right) = pair();
     let _writers = fill_links(&left, &right);
     assert!(has_unread_input(&right));
+    let mut admin = right.client();
+    assert!(admin.info("blocked_clients") > 0);
     left.kill9();
-    eventually("the connections are gone", || !has_unread_input(&right));
+    eventually("the links are gone", || admin.info("blocked_clients") == 0);
+    assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
+    assert_eq!(admin.must(&args!["RPUSH", key("list", true), "x"]), Value::Int(1));
 }
 
 /// Whether a client of this node has sent bytes that the node has not read.

@@ -5,6 +5,9 @@
 //! sides would wait. So it goes on reading from them, up to a bound for all such clients of a core, and goes
 //! on running their commands as long as the replies take less memory than the commands that are left.
 //!
+//! A client that gives up waiting must not have its commands run later, but the end of its connection arrives behind all
+//! that it has sent. So the server also goes on reading from a waiting client, while memory is plentiful.
+//!
 //! A long command is read only once the memory for all of it is granted. Otherwise many partly read commands would fill
 //! the memory, and none could be completed. If the clients that hold the memory make no progress, a waiting client gets
 //! its grant anyway, and `maxmemory-clients` then disconnects those that hold the most.
@@ -20,6 +23,8 @@ use std::time::Duration;
 
 /// The input and the output that each client may have without a grant, and while memory is short.
 const FREE_BYTES: usize = 16 << 10;
+/// The most that is read from a client that waits long.
+const WAITING_INPUT_MAX_BYTES: usize = 16 << 20;
 /// If no client that holds memory makes progress for this long, a waiting client gets its grant anyway.
 const STALLED_MS: u64 = 100;
 /// A client that alone holds more than the limit is disconnected when it has been idle for this long.
@@ -28,7 +33,12 @@ const SPARED_IDLE: Duration = Duration::from_secs(10);
 const SLOW_MS: u64 = 1000;
 
 /// Stops or resumes reading from a client, after anything that may have changed the answer.
-pub fn steer(connections: &mut Connections, ring: &mut SocketRing, index: ConnIndex) -> io::Result<()> {
+pub fn steer(
+    connections: &mut Connections,
+    ring: &mut SocketRing,
+    index: ConnIndex,
+    query_buffer_limit: u64,
+) -> io::Result<()> {
     let connection = &connections[index];
     let (pending, input) = (&connection.pending, connection.input.len());
     // A client whose grant exceeds its input is sending a long pipeline, and needs the usual limits to make progress.
@@ -47,8 +57,12 @@ pub fn steer(connections: &mut Connections, ring: &mut SocketRing, index: ConnIn
     let output = pending.out.len();
     let awaits_reader = has_much && (output >= output_max || pending.out.is_long());
     let needs_grant = input > 0 && (awaits_reader || !connection.blocked);
+    let reads_on = connection.waits_long
+        && input < WAITING_INPUT_MAX_BYTES.min(query_buffer_limit as usize / 4)
+        && connection.is_evictable()
+        && connections.memory.is_plentiful();
     let ahead = connections.note_ahead(index, if awaits_reader { input.max(output) } else { 0 });
-    let may_be_read = !has_much || awaits_reader && ahead < limits::AHEAD_MAX_BYTES;
+    let may_be_read = !has_much || reads_on || awaits_reader && ahead < limits::AHEAD_MAX_BYTES;
     let lacks_memory = may_be_read && needs_grant && !grant(connections, index);
     let connection = &mut connections[index];
     let was_full = connection.pending.is_full();

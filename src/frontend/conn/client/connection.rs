@@ -20,12 +20,12 @@ use haypile_io::tls::stream::Stream;
 use haypile_storage::binlog::Lsn;
 use rustc_hash::FxHashMap;
 use slab::Slab;
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 mod checks;
+mod eviction;
 
 /// What happened to one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +86,8 @@ pub struct Connection {
     /// What it has sent lately, and the period in which it last did: see `note_input`.
     recent_input: (usize, u64),
     pub paused: bool,
+    /// Its input waits for a key, for replicas or for the end of a pause, so the client may give up.
+    pub(super) waits_long: bool,
     /// The client sends nothing more. What it has sent still runs.
     pub ended: bool,
     /// Runs no more commands, and is closed once all replies are sent.
@@ -151,6 +153,7 @@ impl Connection {
             move_to: None,
             leaving: false,
             over_soft_since_ms: None,
+            waits_long: false,
             ahead_bytes: 0,
             sending_bytes: 0,
             counted_bytes: 0,
@@ -225,17 +228,6 @@ impl Connection {
     fn is_stalled(&self, now_ms: u64) -> bool {
         let has_new_reply = self.output_queued && self.sending_bytes == 0 && !self.pending.out.is_empty();
         now_ms > self.session.last_command_ms + STALLED_MS && !has_new_reply
-    }
-
-    /// Clients with a higher rank are disconnected first. The last are those that have nothing to read and send a short
-    /// command, unless it is their own fault that it does not run.
-    fn eviction_rank(&self, memory: &BufferMemory) -> (bool, usize) {
-        let is_stalled = self.is_stalled(memory.now_ms);
-        let goes_last = self.sending_bytes == 0
-            && self.pending.out.is_empty()
-            && memory.is_little(self.counted_bytes.max(self.parser.wanted_bytes().unwrap_or(0)))
-            && (self.awaits_memory || self.blocked || !is_stalled);
-        (!goes_last, self.counted_bytes * if is_stalled { STALLED_WEIGHT } else { 1 })
     }
 
     /// Frees the buffers that are kept for the next commands.
@@ -331,10 +323,8 @@ const STARVED_PER_TURN_MAX: usize = 64;
 
 /// Buffers are counted in whole units, so that those of short commands seldom change the node's counter.
 const COUNTED_UNIT_BYTES: usize = 4 << 10;
-/// A client that has neither sent nor received anything for this long is disconnected before a busy one that holds up to
-/// so many times as much.
+/// A client that has neither sent nor received anything for this long counts as stalled.
 const STALLED_MS: u64 = 200;
-const STALLED_WEIGHT: usize = 8;
 
 /// A connection's id is a serial number, shifted left by this, over the connection's index.
 const INDEX_BITS: u32 = 24;
@@ -561,47 +551,6 @@ impl Connections {
             bytes += if connection.counts_as_stalled { connection.counted_bytes } else { 0 };
         }
         self.memory.set_stalled_bytes(bytes);
-    }
-
-    /// Disconnects the clients that hold the most, while all together hold more than `maxmemory-clients`.
-    pub fn evict_if_above(&mut self) {
-        if !self.memory.is_above(8) {
-            return;
-        }
-        self.trim_buffers();
-        let holders =
-            self.iter().filter(|(_, connection)| connection.counted_bytes > 0 && !connection.leaving);
-        let mut holders: Vec<_> = holders
-            .map(|(index, connection)| (Reverse(connection.eviction_rank(&self.memory)), index.0))
-            .collect();
-        holders.sort_unstable();
-        if let Some(greediest) =
-            holders.iter().map(|(_, at)| &self.slab[*at]).max_by_key(|of| of.counted_bytes)
-        {
-            self.memory.spare(greediest.id, greediest.counted_bytes);
-        }
-        // Somewhat more than is necessary, so that the next bytes do not lead here again.
-        for (_, at) in holders {
-            if self.memory.is_above(7) {
-                self.evict(ConnIndex(at));
-            }
-        }
-    }
-
-    /// Disconnects a client because of `maxmemory-clients`, and frees its buffers at once.
-    pub fn evict(&mut self, index: ConnIndex) {
-        let connection = &mut self[index];
-        let (client, bytes) = (&connection.session.addr, connection.counted_bytes);
-        tracing::warn!(
-            client,
-            bytes,
-            "the buffers of all clients are over maxmemory-clients: connection closed"
-        );
-        std::mem::take(&mut connection.input).free();
-        connection.pending.discard();
-        self.memory.note_evicted();
-        self.set_counted(index, 0);
-        self.close_now(index);
     }
 
     /// Notes what the rest of a connection's output waits for: a log, or parts of a long reply.

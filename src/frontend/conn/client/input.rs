@@ -62,9 +62,14 @@ impl Input {
         }
     }
 
-    /// Takes the bytes up to `end`, and returns those from `from` on without copying them.
+    /// Takes the bytes up to `end`, and returns those from `from` on. They are copied only if far more follow.
     pub fn split(&mut self, from: usize, end: usize) -> Bytes {
         self.granted = 0;
+        if self.len() > 4 * end {
+            let taken = Bytes::copy_from_slice(&self[from..end]);
+            self.consume(end);
+            return taken;
+        }
         let rest = self.bytes.split_off(self.used + end);
         let first = std::mem::replace(&mut self.bytes, rest);
         Bytes::from(first).slice(std::mem::take(&mut self.used) + from..)
@@ -104,5 +109,14 @@ mod tests {
         assert_eq!((input.split(1, 4), &*input), (Bytes::from_static(b"89a"), &b"bc"[..]));
         input.consume(2);
         assert!(input.is_empty() && input.into_vec().is_empty());
+    }
+
+    #[test]
+    fn a_long_rest_stays_where_it_is() {
+        let mut input = Input::default();
+        input.extend(b"0123456789", 0);
+        let rest = input[2..].as_ptr();
+        assert_eq!((input.split(1, 2), &*input), (Bytes::from_static(b"1"), &b"23456789"[..]));
+        assert_eq!(input.as_ptr(), rest);
     }
 }

@@ -1,7 +1,7 @@
 //! `maxmemory-clients`: the memory that the buffers of all clients take, on this core and on the whole node.
 //!
 //! From half of the limit on, memory is *short*: clients wait before more of a long command is read, and get one reply
-//! at a time (`backpressure.rs`). Above the limit, the clients that hold the most are disconnected (`connection.rs`).
+//! at a time (`backpressure.rs`). Above the limit, the clients that hold the most are disconnected (`eviction.rs`).
 //! One client at a time is *spared* from that, as long as the others hold little and few commands wait, so that a
 //! single huge command or reply still works.
 
@@ -92,6 +92,10 @@ impl BufferMemory {
     #[inline]
     pub fn is_short(&self) -> bool {
         self.node.bytes.load(Relaxed) > self.max_bytes / 2
+    }
+
+    pub(super) fn is_plentiful(&self) -> bool {
+        self.node.bytes.load(Relaxed) < self.max_bytes / 4
     }
 
     /// How long a long reply should wait before it is made. That is worth it only if memory is short even without the

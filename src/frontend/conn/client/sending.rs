@@ -6,7 +6,42 @@ use super::{backpressure, encrypted, limited};
 use crate::conn::core::Core;
 use crate::conn::serve::Serving;
 use haypile_base::error::ClientError;
+use haypile_base::limits::HALF_CLOSE_WITHIN_MS;
 use haypile_base::resp::reply::Reply;
+use haypile_io::runtime::ring::SocketRing;
+
+/// Begins to close a connection whose client has left, and ends its wait.
+fn close_if_gone(core: &mut Core, ring: &SocketRing, index: ConnIndex) {
+    let connection = &core.connections[index];
+    let (conn, ended) = (connection.id, connection.ended && !connection.leaving);
+    // As in Redis, once a client has closed its side, nothing runs behind a blocking command, and nothing
+    // that a pause holds back.
+    let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
+    let is_over = || !connection.blocked && !core.execs.any_of(conn);
+    if ended && (is_over() || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
+        core.connections[index].closing = true;
+    }
+    let waits_long =
+        core.connections[index].blocked && (is_paused || core.sleeps(conn) || is_reply_late(core, index));
+    let connection = &mut core.connections[index];
+    connection.waits_long = waits_long;
+    if waits_long && connection.paused {
+        // If the poll is interrupted, it is repeated within a second.
+        connection.closing |= ring.has_peer_closed(connection.socket).unwrap_or(false);
+    }
+    if connection.closing && !core.waits.is_empty() {
+        // Without a reply, as in Redis: nil would mean to the client that its time was over.
+        core.end_wait(conn, Some(Reply::Silent));
+    }
+}
+
+/// WAIT and a blocking command at another node are often answered at once. Only time tells that they block.
+fn is_reply_late(core: &Core, index: ConnIndex) -> bool {
+    let (connection, monotonic_ms) = (&core.connections[index], core.owner.context.clock.monotonic_ms());
+    let has_waited =
+        connection.waits_long || monotonic_ms >= connection.session.last_command_ms + HALF_CLOSE_WITHIN_MS;
+    has_waited && connection.may_wait_forever()
+}
 
 impl Serving {
     /// Sends the replies that may leave, closes connections that are done, and resumes reading from clients
@@ -38,20 +73,9 @@ impl Serving {
         if connection.closing_now {
             return Ok(true);
         }
-        let (conn, ended) = (connection.id, connection.ended && !connection.leaving);
-        // As in Redis, once a client has closed its side, nothing runs behind a blocking command, and nothing
-        // that a pause holds back.
-        let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
-        let is_over = || !connection.blocked && !core.execs.any_of(conn);
-        if ended && (is_over() || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
-            core.connections[index].closing = true;
-        }
-        let connection = &mut core.connections[index];
-        if connection.closing && !core.waits.is_empty() {
-            // Without a reply, as in Redis: nil would mean to the client that its time was over.
-            core.end_wait(conn, Some(Reply::Silent));
-        }
-        backpressure::steer(&mut core.connections, ring, index)?;
+        let conn = connection.id;
+        close_if_gone(core, ring, index);
+        backpressure::steer(&mut core.connections, ring, index, core.node.config.client_query_buffer_limit)?;
         let connection = &mut core.connections[index];
         let owner = &core.owner;
         let monotonic_ms = owner.context.clock.monotonic_ms();
@@ -106,6 +130,7 @@ impl Serving {
         if connection.session.limited.is_some() {
             limited::charge_replies(connection, bytes.len());
         }
+        connection.waits_long = false;
         (connection.sending_bytes, connection.session.last_command_ms) = (bytes.capacity(), monotonic_ms);
         ring.send(socket, bytes)?;
         Ok(false)

@@ -24,6 +24,13 @@ pub(super) fn last_sent(socket: impl AsFd) -> io::Result<Duration> {
     Ok(Duration::from_millis(u64::from(tcp_info(socket)?.tcpi_last_data_sent)))
 }
 
+pub(super) fn has_peer_closed(socket: impl AsFd) -> io::Result<bool> {
+    let mut watched = libc::pollfd { fd: socket.as_fd().as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
+    // SAFETY: the pointer is to one pollfd that lives on this stack frame, and the count says one.
+    let ready = unsafe { libc::poll(&raw mut watched, 1, 0) };
+    if ready < 0 { Err(io::Error::last_os_error()) } else { Ok(ready > 0) }
+}
+
 /// What becomes of the bytes that the kernel has taken for a TCP socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendQueue {
