@@ -182,9 +182,26 @@ fn a_client_that_waits_for_the_server_outlasts_stalled_ones_that_hold_less() {
     let server = Server::start(Options::shards(1).with(&["--maxmemory-clients", "16MiB"]));
     let (mut admin, mut waits) = (server.client(), server.client());
     assert_eq!(admin.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
-    (0..10).for_each(|_| waits.send(&args!["SET", "k", noise(0, 150_000)]).unwrap());
+    waits.send(&args!["SET", "k", noise(0, 150_000)]).unwrap();
     let mut stalled: Vec<Client> = (0..200).map(|_| server.client()).collect();
     stalled.iter_mut().for_each(|client| client.write_raw(&half_a_command(100_000)).unwrap());
+    eventually("some are disconnected", || admin.info("evicted_clients") > 0);
+    assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
+    assert_eq!(waits.read().unwrap(), Value::ok());
+}
+
+#[test]
+fn a_long_pipeline_that_waits_for_a_pause_outlasts_stalled_clients() {
+    let server = Server::start(Options::shards(1).with(&["--maxmemory-clients", "16MiB"]));
+    let (mut admin, mut waits) = (server.client(), server.client());
+    assert_eq!(admin.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+    (0..10).for_each(|_| waits.send(&args!["SET", "k", noise(0, 150_000)]).unwrap());
+    let mut stalled: Vec<Client> = (0..200).map(|_| server.client()).collect();
+    // The first half has stalled by the time that the second exceeds the limit.
+    for half in stalled.chunks_mut(100) {
+        half.iter_mut().for_each(|client| client.write_raw(&half_a_command(100_000)).unwrap());
+        thread::sleep(Duration::from_secs(1));
+    }
     eventually("some are disconnected", || admin.info("evicted_clients") > 0);
     assert_eq!(admin.ask("CLIENT UNPAUSE"), Value::ok());
     (0..10).for_each(|_| assert_eq!(waits.read().unwrap(), Value::ok()));
