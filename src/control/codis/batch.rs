@@ -230,8 +230,8 @@ impl Batch<'_> {
     /// Sends some keys, and returns for each whether it existed.
     async fn copy(&mut self, names: &[Bytes]) -> Result<Vec<bool>, MoveError> {
         for name in names {
-            self.here.add(&[b"PTTL", &name[..]]);
-            self.here.add(&[b"DUMP", &name[..]]);
+            self.here.add(&[&b"PTTL"[..], &name[..]]);
+            self.here.add(&[&b"DUMP"[..], &name[..]]);
         }
         self.here.flush().await?;
         let mut sent = Vec::new();
@@ -286,7 +286,7 @@ impl Batch<'_> {
 
     /// Like `copy`, for one key with a large value. Collections are read and sent in parts.
     async fn copy_large(&mut self, name: &Bytes) -> Result<Vec<bool>, MoveError> {
-        let kind = text(self.here.ask(&[b"TYPE", &name[..]]).await?)?;
+        let kind = text(self.here.ask(&[&b"TYPE"[..], &name[..]]).await?)?;
         let (count, scan): (_, &[u8]) = match &kind[..] {
             b"list" => ("LLEN", b""),
             b"hash" => ("HLEN", b"HSCAN"),
@@ -304,7 +304,7 @@ impl Batch<'_> {
             let flat = if scan.is_empty() {
                 let (first, last) = (from.to_string(), (from + READ_AT_ONCE - 1).to_string());
                 from += READ_AT_ONCE;
-                texts(self.here.ask(&[b"LRANGE", &name[..], first.as_bytes(), last.as_bytes()]).await?)?
+                texts(self.here.ask(&[&b"LRANGE"[..], &name[..], first.as_bytes(), last.as_bytes()]).await?)?
             } else {
                 let count = READ_AT_ONCE.to_string();
                 let page = self.here.ask(&[scan, name, &cursor, b"COUNT", count.as_bytes()]).await?;
@@ -328,7 +328,7 @@ impl Batch<'_> {
                 break;
             }
         }
-        let pttl = must(self.here.ask(&[b"PTTL", &name[..]]).await?)?;
+        let pttl = must(self.here.ask(&[&b"PTTL"[..], &name[..]]).await?)?;
         // The key may have expired meanwhile, after only a part of it was sent.
         let is_here = pttl != Value::Int(-2);
         let last = if is_here { messages::expire(name, ttl(pttl)) } else { messages::delete(name) };
@@ -374,8 +374,10 @@ pub async fn messages_for(
     timeout: Duration,
     bulks_max: usize,
 ) -> Result<Vec<messages::Message>, MoveError> {
-    let ttl_ms = ttl(must(here.ask(&[b"PTTL", &name[..]]).await?)?);
-    let Value::Text(payload) = must(here.ask(&[b"DUMP", &name[..]]).await?)? else { return Ok(Vec::new()) };
+    let ttl_ms = ttl(must(here.ask(&[&b"PTTL"[..], &name[..]]).await?)?);
+    let Value::Text(payload) = must(here.ask(&[&b"DUMP"[..], &name[..]]).await?)? else {
+        return Ok(Vec::new());
+    };
     let (value, total) = decoded(&payload)?;
     let parts = Parts { ttl: 3 * timeout, bulks_max, bytes_max: usize::MAX, total };
     let rest = messages::full_value(name, value, ttl_ms, parts).map_err(|why| refused(name, why))?;

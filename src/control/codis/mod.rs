@@ -195,7 +195,7 @@ impl TableMoves {
     ) -> Result<bool, MoveError> {
         let here = self.here(context, state).await?;
         for name in names {
-            let reply = here.ask(&[b"SLOTSMGRT-EXEC-WRAPPER", &name[..], b"EXISTS", &name[..]]).await?;
+            let reply = here.ask(&[&b"SLOTSMGRT-EXEC-WRAPPER"[..], &name[..], b"EXISTS", &name[..]]).await?;
             if !matches!(reply, Value::Array(reply) if reply.first() == Some(&Value::Int(0))) {
                 return Ok(false);
             }
@@ -375,7 +375,7 @@ impl TableMoves {
     ) -> Result<Vec<Bytes>, MoveError> {
         loop {
             let here = self.here(context, state).await?;
-            names.iter().for_each(|name| here.add(&[b"EXISTS", &name[..]]));
+            names.iter().for_each(|name| here.add(&[&b"EXISTS"[..], &name[..]]));
             here.flush().await?;
             let mut found = Vec::new();
             for _ in names {

@@ -88,7 +88,10 @@ impl Node {
 
     pub fn send(&mut self, request: &Request, payload: &[u8]) -> Result<(), String> {
         let mut command = Vec::new();
-        encode(&[b"HAYPILE-CLUSTER", &b"BACKUP"[..], to_json(request).as_bytes(), payload], &mut command);
+        encode(
+            &[&b"HAYPILE-CLUSTER"[..], &b"BACKUP"[..], to_json(request).as_bytes(), payload],
+            &mut command,
+        );
         self.with_client(|client| client.ask_all(&command, 0)).map(drop)
     }
 

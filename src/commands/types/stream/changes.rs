@@ -64,11 +64,13 @@ impl<'e> Changed<'e> {
                 let pending = stored.map(|stored| Pending::decode(stored)).transpose()?;
                 Changed::Pending { group, id: sub::id(sub)?, pending }
             }
-            sub::IDEMPOTENCY if let Some(stored) = stored => {
+            sub::IDEMPOTENCY => {
+                let Some(stored) = stored else { return Ok(Changed::Other) };
                 let [duration_s, max_size, _, _] = numbers(stored)?;
                 Changed::IdempotencyLimits { duration_s, max_size }
             }
-            sub::IDEMPOTENT_ID if let Some(stored) = stored => {
+            sub::IDEMPOTENT_ID => {
+                let Some(stored) = stored else { return Ok(Changed::Other) };
                 let ((producer, id), [ms, seq, _]) = (named(rest)?, numbers(stored)?);
                 Changed::IdempotentId { producer, id, entry: StreamId { ms, seq } }
             }
