@@ -5,8 +5,6 @@
 //! newest record of a slot also has all older ones.
 
 use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup, all_as_text};
-use haypile_base::invariant;
-use haypile_base::knobs;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
@@ -104,9 +102,7 @@ pub fn choose(
             chosen.insert((table, *slot), next);
         }
     }
-    if knobs::are_on() {
-        check_choice(map, slots, votes, &chosen);
-    }
+    check_choice(map, slots, votes, &chosen);
     chosen
 }
 
@@ -115,18 +111,18 @@ fn check_choice(map: &Map, asked: &TableSlots, votes: &BTreeMap<String, Vote>, c
     let has_voted = |node: &String| votes.contains_key(node);
     for (name, new) in chosen {
         let old = map.group(name.0, name.1);
-        invariant!(set::holds(asked, name.0, name.1), "the voters' promises cover {name:?}");
-        invariant!(old.has_majority(has_voted), "a majority of {old:?} has voted: {:?}", votes.keys());
-        invariant!(old.has(&new.primary), "only a member is elected: {old:?} to {new:?}");
-        invariant!(new.voters().eq(old.voters()), "an election keeps the voters: {old:?} to {new:?}");
-        invariant!(new.epoch > map.epoch(), "even a re-elected primary begins a term: {new:?}");
-        invariant!(
+        assert!(set::holds(asked, name.0, name.1), "the voters' promises cover {name:?}");
+        assert!(old.has_majority(has_voted), "a majority of {old:?} has voted: {:?}", votes.keys());
+        assert!(old.has(&new.primary), "only a member is elected: {old:?} to {new:?}");
+        assert!(new.voters().eq(old.voters()), "an election keeps the voters: {old:?} to {new:?}");
+        assert!(new.epoch > map.epoch(), "even a re-elected primary begins a term: {new:?}");
+        assert!(
             !votes[&new.primary].lossy || old.voters().all(has_voted),
             "a node that may have lost records is elected only by all voters: {new:?}"
         );
         let has = |node: &String| newest[node].get(name).copied().unwrap_or_default();
         for (node, _) in votes.iter().filter(|(node, vote)| old.has(node) && !vote.lossy) {
-            invariant!(has(node) <= has(&new.primary), "{node} has no newer record of {name:?}: {new:?}");
+            assert!(has(node) <= has(&new.primary), "{node} has no newer record of {name:?}: {new:?}");
         }
     }
 }

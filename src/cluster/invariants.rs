@@ -1,15 +1,12 @@
-//! What must hold between a map or a replica group and the next one. It is checked only under `HAYPILE_KNOBS`.
+//! What must hold between a map or a replica group and the next one.
 
 use crate::map::{Map, ReplicaGroup};
 use haypile_base::invariant;
-use haypile_base::knobs;
 use haypile_base::slot::set;
+use std::collections::BTreeMap;
 
 /// `next` is about to replace `map` in the registry.
 pub(crate) fn check_next_map(map: &Map, next: &Map) {
-    if !knobs::are_on() {
-        return;
-    }
     for table in map.tables().filter(|table| next.has_table(*table)) {
         invariant!(map.slots_in(table) == next.slots_in(table), "{table:?} keeps its number of slots");
     }
@@ -18,14 +15,12 @@ pub(crate) fn check_next_map(map: &Map, next: &Map) {
         let (group, copies) = (next.group(table, slot), usize::from(next.copies(table, 0)));
         invariant!(group.members.len() >= copies, "a slot is `majority` only with all copies: {group:?}");
     }
-    for (old, slots) in map.groups() {
+    let groups: BTreeMap<_, _> = next.groups().collect();
+    for (old, slots) in map.groups().filter(|(old, slots)| groups.get(old) != Some(slots)) {
         for (new, _) in next.groups_of(old.table).filter(|(_, of)| !of.is_disjoint(slots)) {
             let is_new_term = new.epoch == next.epoch();
-            invariant!(new.epoch >= old.epoch, "a slot's term never falls: {old:?} to {new:?}");
-            invariant!(
-                new.primary == old.primary || is_new_term,
-                "a term has one primary: {old:?} to {new:?}"
-            );
+            assert!(new.epoch >= old.epoch, "a slot's term never falls: {old:?} to {new:?}");
+            assert!(new.primary == old.primary || is_new_term, "a term has one primary: {old:?} to {new:?}");
             let is_alone = old.members.len() == 1 || new.members.len() == 1;
             invariant!(
                 new.start == old.start || is_new_term || is_alone,

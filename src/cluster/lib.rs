@@ -136,8 +136,8 @@
 //!
 //! # Invariants
 //!
-//! A change can break one of these rules without any test failing at once. Under `HAYPILE_KNOBS`, each new map, election,
-//! plan, set of roles and Raft record is checked where it is made.
+//! A change can break one of these rules without any test failing at once. So each new map, election, plan, set of roles
+//! and Raft record is checked where it is made: terms and votes always, the rest by `invariant!`.
 //!
 //! - A primary's lease ends before any node that granted it may vote: `LEASE_MS` in `lease.rs` is shorter
 //!   than `LEASE_GRANT_MS` in `member.rs`.

@@ -596,7 +596,7 @@ impl Data {
 
     /// Notes that the frozen memtable is flushed. `written` is its last record.
     pub fn note_flushed(&mut self, written: u64, name_tables: NameTables) {
-        invariant!(written >= self.flushed_upto, "memtables are flushed in the order of the log");
+        assert!(written >= self.flushed_upto, "memtables are flushed in the order of the log");
         self.flushed_upto = written;
         self.unflushed[1] = 0;
         self.earliest_expiry_ms[2] = self.earliest_expiry_ms[2].min(self.earliest_expiry_ms[1]);

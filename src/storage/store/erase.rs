@@ -8,7 +8,6 @@ use super::lookup::slot_entries;
 use super::open_db::OpenDb;
 use super::row::Version;
 use super::scan::View;
-use haypile_base::invariant;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadTier};
 use std::sync::Arc;
 
@@ -50,7 +49,7 @@ impl EraseJob {
         if self.generations.is_empty() {
             return Ok(Erased::Later(left));
         }
-        invariant!(
+        assert!(
             slot_entries(&self.open.db)?.iter().all(|slot| !self.generations.contains(&slot.incarnation)),
             "no generation is erased that a slot would have after a crash"
         );

@@ -259,7 +259,7 @@ pub enum Ingested {
 impl IngestJob {
     /// Takes a few milliseconds of disk time, plus a few for each 100 MB to warm the block cache.
     pub fn run(mut self) -> Result<Ingested, StoreError> {
-        invariant!(
+        assert!(
             matches!(self.files.files.last(), Some((Family::Row, _))),
             "the rows, which complete a flush, are ingested last"
         );

@@ -567,10 +567,7 @@ impl Flusher {
     /// generations.
     fn note_persisted(&mut self, shard: &mut Shard, flush: Flush, context: &mut Context) -> Vec<Generation> {
         assert!(flush.upto <= shard.stable.upto(), "files never hold what the log may lose");
-        invariant!(
-            flush.written <= shard.stable.upto(),
-            "files hold no part of a record that the log may lose"
-        );
+        assert!(flush.written <= shard.stable.upto(), "files hold no part of a record that the log may lose");
         assert!(flush.upto >= self.persisted, "a flush never covers less of the log than the one before");
         if flush.mostly_deletions {
             // Otherwise scans would keep stepping over the tombstones of the flushed memtable.

@@ -5,7 +5,6 @@ use super::relocate::Hold;
 use crate::binlog::segment::{self, HEADER_BYTES};
 use crate::binlog::spare::{ReserveDone, ReserveJob, Spare};
 use crate::binlog::{LogError, LogOptions};
-use haypile_base::invariant;
 use std::collections::VecDeque;
 
 impl Writer {
@@ -40,7 +39,7 @@ impl Writer {
         if wanted == 0 && self.retired.is_empty() && !self.is_shortened || self.hold != Hold::Nothing {
             return None;
         }
-        invariant!(
+        assert!(
             self.retired
                 .iter()
                 .filter_map(|path| segment::first_of(path))
