@@ -4,6 +4,8 @@
 //! A knob lowers a threshold, so that small data takes the paths of large data. `buggify!` takes a legal but rare way, once
 //! in so many times. `sometimes!` reports a rare state, which a long run must reach. `invariant!` is an
 //! assertion that is made only then, and `agreed!` one across nodes. None of them may change a result.
+//!
+//! Unit tests have no such variable, so with debug assertions `invariant!` is on until a server turns it off.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
@@ -132,7 +134,7 @@ static VALUES: [AtomicU64; KNOBS.len()] = [const { AtomicU64::new(OFF) }; KNOBS.
 const REPORTS: i32 = 200;
 static REPORTS_LEFT: [AtomicI32; SOMETIMES.len()] = [const { AtomicI32::new(0) }; SOMETIMES.len()];
 
-static ARE_ON: AtomicBool = AtomicBool::new(false);
+static ARE_ON: AtomicBool = AtomicBool::new(cfg!(debug_assertions));
 
 /// Whether to make the assertions that cost too much otherwise, or have not met enough seeds yet.
 #[inline(always)]
@@ -185,7 +187,8 @@ macro_rules! buggify {
     };
 }
 
-/// Like `assert!`, with a message that says what must hold. The condition is not evaluated without knobs.
+/// Like `assert!`, with a message that says what must hold. The condition is not evaluated in production, so a check that
+/// is cheap and guards data is a plain `assert!`, unless what a peer sends could fail it.
 #[macro_export]
 macro_rules! invariant {
     ($condition:expr, $($message:tt)+) => {
@@ -241,6 +244,12 @@ pub fn set(list: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Internal. From now on the process runs as in production, however it was built.
+#[doc(hidden)]
+pub fn turn_off() {
+    ARE_ON.store(false, Relaxed);
+}
+
 fn parse(list: &str) -> Result<Vec<(usize, u64)>, String> {
     let setting = |text: &str| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
@@ -265,6 +274,13 @@ mod tests {
         for wrong in ["commit-ops", "commit-ops=0", "commit-ops=x", "commit-ops=99999"] {
             assert!(parse(wrong).unwrap_err().ends_with("takes a number in 1..=200"), "{wrong}");
         }
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "one is two")]
+    fn unit_tests_check_invariants() {
+        invariant!(std::hint::black_box(1) == 2, "one is two");
     }
 
     #[test]

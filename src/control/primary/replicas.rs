@@ -564,6 +564,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (replicas, joining) = (Replicas::new(cores(dir.path())), [b'd'; 40]);
         write_slots(&replicas.cores);
+        replicas.cores.published.publish(ShardId(0), Lsn(50), 0);
         let copies = |node| ClusterCopies { nodes: [(node, own_slots())].into(), ..ClusterCopies::default() };
         replicas.set_copies(copies([b'b'; 40]), &TableSlots::new());
         let (node, slots) = (Some(joining), Some(Arc::new(own_slots())));

@@ -48,9 +48,13 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Err(error) => return failed_with(2, error),
     };
     let knobs = std::env::var_os(knobs::VARIABLE).map(|list| list.to_string_lossy().into_owned());
-    if knobs.as_deref() == Some("list") {
-        print!("{}", knobs::list());
-        return ExitCode::SUCCESS;
+    match knobs.as_deref() {
+        Some("list") => {
+            print!("{}", knobs::list());
+            return ExitCode::SUCCESS;
+        }
+        Some(_) => {}
+        None => knobs::turn_off(),
     }
     if let Err(why) = fast_paths::check().and_then(|()| knobs.as_deref().map_or(Ok(()), knobs::set)) {
         return failed_with(2, why);

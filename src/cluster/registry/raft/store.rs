@@ -76,7 +76,7 @@ impl LogContent {
         match record {
             Record::Begin { .. } => {}
             Record::Vote(vote) => {
-                invariant!(vote.leader_id >= voted.leader_id, "votes only rise: {voted} to {vote}");
+                assert!(vote.leader_id >= voted.leader_id, "votes only rise: {voted} to {vote}");
             }
             Record::Entries(entries) => {
                 let mut last = self.last();
@@ -298,9 +298,7 @@ impl Store {
             (matches!(record, Record::Purged(_)), matches!(record, Record::Snapshot(..)));
         let line = if is_purge { Vec::new() } else { line(&record) };
         let applied = self.applied();
-        if knobs::are_on() {
-            content.check_next(&record, applied.last);
-        }
+        content.check_next(&record, applied.last);
         content.take(record);
         // Raft may purge entries before the snapshot that covers them is installed here. The file keeps them
         // until it is.
@@ -455,6 +453,8 @@ mod tests {
     /// openraft's own test suite for storage implementations.
     #[test]
     fn raft_can_rely_on_the_store() {
+        // It writes logs with gaps and without votes, as Raft never would.
+        knobs::turn_off();
         Suite::test_all(InDirectory).expect("it does what is promised");
     }
 
@@ -508,6 +508,7 @@ mod tests {
         let mut store = Store::open(&path).expect("it is made");
         let size = || fs::metadata(&path).expect("it is there").len();
         let (first, value) = (size(), |index: u64| index.to_string().repeat(30_000));
+        store.save_vote(&Vote::new(1, 7)).await.expect("it is kept");
         for index in 0..60 {
             store.blocking_append([set(index, &value(index))]).await.expect("it is kept");
             store.apply([set(index, &value(index))]).await.expect("it is applied");

@@ -214,14 +214,22 @@ fn commands_that_wait_for_each_other_are_sent_whole() {
 /// As above, but in the same slots, so that no participant record can be sent out of order.
 #[test]
 fn commands_that_wait_for_each_other_in_the_same_slots_are_sent_together() {
+    let second = |mut record: LogRecord| {
+        record.touches[0].index = 2;
+        record
+    };
     // Slots 0 to 2 are on shard 0, the next three on shard 1.
     let logs = || {
         [
-            vec![commit_record(11, 0, 1, 10), commit_record(12, 0, 2, 10), logged(13, 0, 3, TERM, 9)],
-            vec![commit_record(11, 3, 2, 10), participant_record(12, 3, 0, 11), logged(13, 3, 3, TERM, 9)],
+            vec![commit_record(11, 0, 1, 10), second(commit_record(12, 0, 2, 10)), logged(13, 0, 3, TERM, 9)],
+            vec![
+                commit_record(11, 3, 2, 10),
+                second(participant_record(12, 3, 0, 11)),
+                logged(13, 3, 3, TERM, 9),
+            ],
             vec![
                 participant_record(11, 6, 0, 12),
-                participant_record(12, 6, 1, 11),
+                second(participant_record(12, 6, 1, 11)),
                 logged(13, 6, 3, TERM, 9),
             ],
         ]
