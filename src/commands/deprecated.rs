@@ -3,8 +3,13 @@
 use crate::program::block::Block;
 use crate::pubsub::publishing::{Publishing, QueuedMessage};
 use crate::pubsub::subscriptions::Counts;
+use crate::types::json::compare::{self, Numbers};
+use crate::types::json::path::{Path, Segment};
+use haypile_base::error::ClientError;
 use haypile_base::keyevent::Space;
 use haypile_base::slot::TableId;
+use std::fmt;
+use std::marker::PhantomData;
 
 /// Degrees as Redis prints them: C's `%.17Lf` without trailing zeros.
 #[deprecated(note = "no command prints degrees in this way")]
@@ -12,6 +17,57 @@ pub fn degrees_text(degrees: f64) -> String {
     let text = format!("{degrees:.17}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
     if text == "-0" { "0".to_owned() } else { text.to_owned() }
+}
+
+/// Whether two JSON values are equal. The order of members does not count, and an integer never equals a float.
+#[deprecated(note = "use `compare::are_equal`")]
+pub fn are_json_values_equal(one: &[u8], other: &[u8]) -> bool {
+    compare::are_equal(one, other, Numbers::BySpelling)
+}
+
+/// A [`Path`] that can be displayed. It has borrowed its text in one release and outlived it in the next, so it has a
+/// lifetime, and any will do.
+#[derive(Debug)]
+pub struct JsonPath<'a> {
+    given: String,
+    lifetime: PhantomData<&'a ()>,
+    pub is_legacy: bool,
+    pub segments: Vec<Segment>,
+}
+
+impl<'a> JsonPath<'a> {
+    pub fn parse(given: &[u8]) -> Result<JsonPath<'a>, ClientError> {
+        let Path { is_legacy, segments } = Path::parse(given)?;
+        let given = String::from_utf8_lossy(given).into_owned();
+        Ok(JsonPath { given, lifetime: PhantomData, is_legacy, segments })
+    }
+
+    pub fn is_legacy(given: &[u8]) -> bool {
+        Path::is_legacy(given)
+    }
+
+    pub fn is_root(&self) -> bool {
+        self.segments.is_empty()
+    }
+
+    pub fn is_static(&self) -> bool {
+        self.segments.iter().all(Segment::is_static)
+    }
+
+    pub fn last_name(&self) -> Option<&[u8]> {
+        self.segments.last()?.name()
+    }
+}
+
+/// Always with `$`.
+impl fmt::Display for JsonPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.given.as_str() {
+            "." => f.write_str("$"),
+            given if !self.is_legacy => f.write_str(given),
+            given => write!(f, "$.{}", given.strip_prefix('.').unwrap_or(given)),
+        }
+    }
 }
 
 impl Block {

@@ -115,14 +115,22 @@ impl Path {
 
     /// Whether it has only single names and indexes, so that it says where a missing value would be.
     pub fn is_static(&self) -> bool {
-        self.segments.iter().all(|segment| {
-            matches!(segment, Segment::Children(one) if matches!(one[..], [Selector::Name(_) | Selector::Index(_)]))
-        })
+        self.segments.iter().all(Segment::is_static)
     }
 
     /// The stored form of the name with which it ends.
     pub fn last_name(&self) -> Option<&[u8]> {
-        let Segment::Children(selectors) = self.segments.last()? else { return None };
+        self.segments.last()?.name()
+    }
+}
+
+impl Segment {
+    pub(crate) fn is_static(&self) -> bool {
+        matches!(self, Segment::Children(one) if matches!(one[..], [Selector::Name(_) | Selector::Index(_)]))
+    }
+
+    pub(crate) fn name(&self) -> Option<&[u8]> {
+        let Segment::Children(selectors) = self else { return None };
         if let [Selector::Name(name)] = &selectors[..] { Some(name) } else { None }
     }
 }
