@@ -13,4 +13,5 @@ mod import;
 mod numbers;
 mod paths;
 mod scripts;
+mod signatures;
 mod staging;
