@@ -7,6 +7,7 @@ use crate::surface::surface;
 use haypile_tests::collections::{Answer, Commands, Data, Model, Value, read_key};
 use haypile_tests::disks::on;
 use haypile_tests::harness::{Client, Options, Server, Value as Reply, haypile_binary, render};
+use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{caught_up, eventually, info, is_up, replicate};
 use haypile_tests::old::succeeds;
 use haypile_tests::{args, old, repository};
@@ -167,7 +168,8 @@ fn the_data_of_every_release_opens_whole() {
         // As many shards as the directory has.
         let options = Options { shards: 0, ..Options::shards(2) };
         let mut server = Server::start_on(&data, options);
-        assert_eq!(server.client().info("sorted_set_pages"), 0, "its replicas may be as old");
+        let had_pages = !["0d67bc8", "01355c2d", "a334729d"].contains(&release.name.as_str());
+        assert_eq!(server.client().info("sorted_set_pages") == 1, had_pages, "its replicas may be as old");
         let found = content(&server);
         let promised = release.list("content.txt", &found);
         assert_equal(&found, &promised, &release.name);
@@ -200,13 +202,21 @@ fn the_backups_and_archives_of_releases_are_restored_whole() {
             restored += 1;
         }
     }
-    assert!(restored >= 4, "01355c2d and a334729d have both");
+    assert!(restored >= 6, "all but the first release have both");
+}
+
+#[test]
+fn the_disks_of_a334729d_open_whole() {
+    whole_disks(&release("a334729d"));
+}
+
+#[test]
+fn the_disks_of_aa56dab6_open_whole() {
+    whole_disks(&release("aa56dab6"));
 }
 
 /// The node was killed, and its disks lay elsewhere.
-#[test]
-fn the_disks_of_a334729d_open_whole() {
-    let release = release("a334729d");
+fn whole_disks(release: &Release) {
     let dir = release.data();
     let [node, a, b] = ["node", "a", "b"].map(|name| dir.path().join("disks").join(name));
     let mut server = Server::start_on(&node, on(Options { shards: 0, ..Options::shards(2) }, &[a, b]));
@@ -251,11 +261,31 @@ fn the_cluster_of_01355c2d_opens_whole() {
 
 #[test]
 fn the_cluster_of_a334729d_opens_whole() {
-    if !in_a_network_of_its_own("releases::the_cluster_of_a334729d_opens_whole") {
-        return;
+    if in_a_network_of_its_own("releases::the_cluster_of_a334729d_opens_whole") {
+        assert_function_and_user(&whole_cluster(&release("a334729d").data()));
     }
-    let dir = release("a334729d").data();
-    for node in &whole_cluster(&dir) {
+}
+
+#[test]
+fn the_cluster_of_aa56dab6_opens_whole() {
+    if in_a_network_of_its_own("releases::the_cluster_of_aa56dab6_opens_whole") {
+        assert_function_and_user(&whole_cluster(&release("aa56dab6").data()));
+    }
+}
+
+#[test]
+fn the_backup_and_the_archive_of_the_cluster_of_aa56dab6_are_restored_whole() {
+    let dir = release("aa56dab6").data();
+    for kind in ["cluster-backup", "cluster-archive"] {
+        let cluster = Cluster::three(&[]);
+        cluster.must(&format!("restore {}", dir.path().join(kind).display()));
+        assert_keys(&cluster.nodes);
+        assert_function_and_user(&cluster.nodes);
+    }
+}
+
+fn assert_function_and_user(nodes: &[Server]) {
+    for node in nodes {
         let mut client = node.client();
         assert_eq!(client.ask("FCALL seven 0"), Reply::Int(7));
         assert!(client.ask("AUTH reader wrong").error_text().starts_with("WRONGPASS"));
@@ -273,6 +303,12 @@ fn whole_cluster(dir: &TempDir) -> [Server; 3] {
         Server::prepare_at(port, &data, Options::shards(1).with(&["--cluster", &url]))
     });
     std::thread::scope(|scope| nodes.iter_mut().for_each(|node| drop(scope.spawn(|| node.restart()))));
+    assert_keys(&nodes);
+    nodes
+}
+
+/// The keys of a release's cluster can be read through each node, and written.
+fn assert_keys(nodes: &[Server]) {
     let mut gets = vec![args!["SELECT", "0"]];
     gets.extend((1..=2000).map(|at| args!["GET", format!("k:{at}")]));
     gets.push(args!["SELECT", "1"]);
@@ -281,7 +317,7 @@ fn whole_cluster(dir: &TempDir) -> [Server; 3] {
     promised.extend((1..=2000).map(|at| format!("\"v{at}\"")));
     promised.push("OK".into());
     promised.extend((1..=500).map(|_| "hash".to_string()));
-    for node in &nodes {
+    for node in nodes {
         let read = || {
             node.client()
                 .must_all(&gets)
@@ -293,7 +329,6 @@ fn whole_cluster(dir: &TempDir) -> [Server; 3] {
     }
     let writes: Vec<_> = (1..=200).map(|at| args!["APPEND", format!("k:{at}"), "+"]).collect();
     assert!(nodes[0].client().must_all(&writes).iter().all(|reply| reply.int().is_some_and(|len| len > 2)));
-    nodes
 }
 
 #[test]
