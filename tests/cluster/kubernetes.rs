@@ -375,9 +375,13 @@ impl Drop for Pods {
             // The process may have ended already.
             let _ended = (child.kill(), child.wait());
         }
-        for pod in self.running.keys().filter(|_| std::thread::panicking()) {
+        for pod in self.running.keys() {
             let log = fs::read(self.log(*pod)).unwrap_or_default();
-            eprintln!("--- pod {pod}:\n{}", String::from_utf8_lossy(&log[log.len().saturating_sub(5_000)..]));
+            if std::thread::panicking() {
+                let tail = &log[log.len().saturating_sub(5_000)..];
+                eprintln!("--- pod {pod}:\n{}", String::from_utf8_lossy(tail));
+            }
+            haypile_tests::harness::assert_no_panic(&format!("pod {pod}"), &String::from_utf8_lossy(&log));
         }
     }
 }

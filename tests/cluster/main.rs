@@ -31,6 +31,7 @@ mod make_cluster;
 mod members;
 mod messages;
 mod own_registry;
+mod panics;
 mod promises;
 mod shared_state;
 mod single_redis;

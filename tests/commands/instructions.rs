@@ -8,7 +8,7 @@
 //! are next to the counts in `tuning/branches`, and those without are in instructions.txt. `UPDATE_EXPECT=1` rewrites
 //! the file that applies; for the second, move the counts away and rebuild first.
 
-use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::{args, repository};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,9 +73,7 @@ fn counted(server: &Server, out: &Path) -> u64 {
 pub fn costs(mut options: Options, kinds: &[Commands]) -> Vec<u64> {
     let out = tempfile::tempdir().expect("a directory");
     // Under valgrind every pipeline takes long, and its later slices would not be counted.
-    options = options.without("time-slices");
-    // The known costs are those without invariants.
-    options.under.extend(["env", "-u", "HAYPILE_KNOBS"].map(str::to_owned));
+    options = options.without("time-slices").measured();
     let under = [
         "valgrind",
         "--tool=callgrind",
@@ -113,6 +111,9 @@ fn baseline() -> (PathBuf, f64) {
 
 #[test]
 fn commands_cost_no_more_instructions_than_before() {
+    if haypile_binary().parent().is_some_and(|dir| dir.ends_with("debug")) {
+        return haypile_tests::left_out("the known costs are those of the release build: RELEASE=1");
+    }
     // The sorted set stands for a large one.
     let costs =
         costs(Options::shards(1).with(&["--sorted-set-pages", "no"]), &COUNTED.map(|(_, commands)| commands));

@@ -66,5 +66,6 @@ impl Drop for Program {
         if std::thread::panicking() {
             eprintln!("--- output of the program:\n{}", self.text());
         }
+        haypile_tests::harness::assert_no_panic("the program", &self.text());
     }
 }

@@ -1,7 +1,7 @@
 //! How a node of a case is run, and the faults that the simulator gives its machine.
 
 use crate::case::Case;
-use haypile_tests::harness::{Options, Server, haypile_binary};
+use haypile_tests::harness::{Options, SelfChecks, Server, haypile_binary};
 use haypile_tests::nodes::eventually;
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -33,6 +33,8 @@ pub fn prepare(case: &Case, number: usize) -> Server {
     let node = case.nodes.get(number).unwrap_or(&case.nodes[0]);
     let mut server = Server::prepare(Options { cores: node.cores, ..Options::shards(node.shards) });
     let (mut options, mut knobs, mut without) = (server.options.clone(), Vec::new(), Vec::new());
+    // A panic is a result of the case, which is shrunk then.
+    options.self_checks = SelfChecks::ReadByTest;
     for setting in case.settings.iter().chain(&node.settings).map(String::as_str) {
         match setting {
             "always" => options.appendfsync = "always",

@@ -138,6 +138,7 @@ impl Drop for Capture {
         if thread::panicking() {
             eprintln!("--- the capture said:\n{}", self.said());
         }
+        haypile_tests::harness::assert_no_panic("the capture", &self.said());
     }
 }
 

@@ -170,11 +170,12 @@ fn check(path: &Path) {
     // INFO has lines that end as in the protocol.
     let text = |said: Vec<u8>| String::from_utf8_lossy(&said).replace('\r', "");
     let said = |number: usize| fs::read(dir.path().join(format!("{number}.out"))).map(text);
+    let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
+    haypile_tests::harness::assert_no_panic(&format!("a program of {}", path.display()), &log);
     for (number, Step { line, commands, shown }) in steps.iter().enumerate() {
         let said = said(number).unwrap_or_default();
         let fits = shown.as_ref().map_or(!said.contains("(error)"), |shown| fits(shown, &said));
         let ended = !succeeded && !dir.path().join(format!("{}.out", number + 1)).exists();
-        let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         assert!(fits && !ended, "{}, line {line}: {commands}\nanswers:\n{said}{log}", path.display());
     }
 }

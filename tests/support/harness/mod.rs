@@ -13,8 +13,8 @@ pub use ports::{Ports, free_address, reserve};
 pub use pretended::pretended;
 pub use render::{render, split_line};
 pub use server::{
-    Options, Program, Server, haypile_binary, installed, place, prepared, raise_open_files, signal,
-    wait_or_kill,
+    Options, Program, SelfChecks, Server, assert_no_panic, haypile_binary, installed, place, prepared,
+    raise_open_files, signal, wait_or_kill,
 };
 
 /// Numbers at the ends of the ranges that the server computes with.

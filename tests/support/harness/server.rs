@@ -21,6 +21,17 @@ pub enum Program {
     Redis,
 }
 
+/// Whether haypile checks its invariants, and who sees a panic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SelfChecks {
+    /// A panic fails the test when the `Server` is dropped.
+    On,
+    /// As in production, for measurements. A panic still fails the test.
+    Off,
+    /// They are on, and the test looks for panics itself.
+    ReadByTest,
+}
+
 #[derive(Clone, Debug)]
 pub struct Options {
     pub program: Program,
@@ -36,6 +47,7 @@ pub struct Options {
     pub under: Vec<String>,
     /// Additional arguments.
     pub extra: Vec<String>,
+    pub self_checks: SelfChecks,
 }
 
 impl Options {
@@ -51,6 +63,7 @@ impl Options {
             open_files: None,
             under: Vec::new(),
             extra: Vec::new(),
+            self_checks: SelfChecks::On,
         }
     }
 
@@ -89,6 +102,12 @@ impl Options {
 
     pub fn with(mut self, arguments: &[&str]) -> Options {
         self.extra.extend(arguments.iter().map(|argument| argument.to_string()));
+        self
+    }
+
+    /// For a test of time, memory or instructions: the server runs as in production, without its invariants.
+    pub fn measured(mut self) -> Options {
+        self.self_checks = SelfChecks::Off;
         self
     }
 
@@ -151,6 +170,10 @@ impl Options {
                 .args(["--appendonly", "yes", "--appendfsync", self.appendfsync, "--save", ""]),
         };
         command.args(&self.extra);
+        match self.self_checks {
+            SelfChecks::Off => command.env_remove(KNOBS),
+            _ => command.env(KNOBS, std::env::var_os(KNOBS).unwrap_or_default()),
+        };
         command
     }
 }
@@ -158,7 +181,7 @@ impl Options {
 /// With this variable, such as `HAYPILE_IO_BACKEND=epoll`, all servers of the tests wait for their sockets in another way.
 const IO_BACKEND: &str = "HAYPILE_IO_BACKEND";
 
-/// Servers inherit this variable. Even when it is empty, they check their invariants.
+/// With this variable, even if it is empty, servers check their invariants.
 const KNOBS: &str = "HAYPILE_KNOBS";
 
 /// Offset of the admin port: the last port of the block.
@@ -250,6 +273,7 @@ impl Server {
         let mut child = redirect(&mut command, &log).spawn().expect("the program can be run");
         let status = wait_or_kill(&mut child, START_TIMEOUT);
         let said = fs::read_to_string(&log).expect("the log was made above");
+        assert_no_panic("the second server", &said);
         (status.unwrap_or_else(|| panic!("a second server on one directory went on:\n{said}")), said)
     }
 
@@ -378,13 +402,6 @@ impl Server {
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
 
-    /// The first panic in any run of the server, with the beginning of its backtrace.
-    fn first_panic(&self) -> Option<String> {
-        let log = self.log();
-        let lines: Vec<&str> = log[log.find("panicked at ")?..].lines().take(30).collect();
-        Some(format!("the server at port {} has {}", self.port(), lines.join("\n")))
-    }
-
     pub fn log_path(&self) -> PathBuf {
         self.dir.path().join("server.log")
     }
@@ -418,16 +435,21 @@ impl Drop for Server {
         }
         if std::thread::panicking() {
             eprintln!("--- output of {:?}:\n{}", self.options, self.log_tail());
-            if let Some(text) = self.first_panic() {
-                eprintln!("--- {text}");
-            }
-        } else if std::env::var_os(KNOBS).is_some()
-            && let Some(text) = self.first_panic()
-        {
-            // A failover or a restart may have hidden the broken invariant from the test.
-            panic!("{text}");
+        }
+        if self.options.self_checks != SelfChecks::ReadByTest {
+            assert_no_panic(&format!("the server at port {}", self.port()), &self.log());
         }
     }
+}
+
+/// Fails if a program's output has a panic, which a failover, a restart or an expected error may have hidden from the
+/// test. If that is failing already, only prints it.
+pub fn assert_no_panic(program: &str, output: &str) {
+    let Some(at) = output.find("panicked at ") else { return };
+    let backtrace: Vec<&str> = output[at..].lines().take(30).collect();
+    let text = format!("{program} has {}", backtrace.join("\n"));
+    assert!(std::thread::panicking(), "{text}");
+    eprintln!("--- {text}");
 }
 
 fn redirect<'c>(command: &'c mut Command, log: &Path) -> &'c mut Command {
@@ -460,7 +482,7 @@ pub fn haypile_binary() -> PathBuf {
         return given.into();
     }
     let built = crate::programs_dir().join("haypile");
-    assert!(built.exists(), "{} is not built: run the tests with `make test`", built.display());
+    assert!(built.exists(), "{} is not built: run `cargo build` first", built.display());
     built
 }
 

@@ -1,7 +1,7 @@
 //! A cluster whose nodes keep the registry themselves, as the manual makes one.
 
 use super::eventually;
-use crate::harness::{Options, Server, haypile_binary};
+use crate::harness::{Options, Server, assert_no_panic, haypile_binary};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
@@ -11,6 +11,7 @@ pub fn tool(url: &str, arguments: &str) -> (String, bool) {
     command.arg("cluster").args(arguments.split(' ')).env("HAYPILE_CLUSTER", url);
     let output = command.stdin(Stdio::null()).output().expect("it runs");
     let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("it prints text");
+    assert_no_panic(&format!("haypile cluster {arguments}"), &said);
     (said, output.status.success())
 }
 
