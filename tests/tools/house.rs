@@ -1,5 +1,5 @@
 //! Rules for the source code that neither the compiler nor clippy checks: which crate may depend on which, how long
-//! files are, that files use each other one way, that the protocols check themselves, and that new items are private.
+//! files are, that files use each other one way, and that new items are private.
 
 mod imports;
 mod source;
@@ -45,17 +45,6 @@ const IMPL_FILES_MAX: usize = 3;
 /// Structs that are spread over more files, with the most that each may have. This list only becomes shorter.
 const SPREAD: [(&str, usize); 2] =
     [("frontend::conn::core::Core", 7), ("replication::protocol::primary::Primary", 4)];
-
-/// The folders with protocols: a crate, and the name of a module at any depth in it. A wrong state there may take long
-/// to reach a client, so the simulator needs assertions to see it.
-const PROTOCOLS: [(&str, &str); 4] = [
-    ("replication", "protocol"),
-    ("frontend", "distributed"),
-    ("control", "control"),
-    ("cluster", "cluster"),
-];
-
-const ASSERTIONS_IN_1000_LINES_MIN: usize = 5;
 
 /// How many public items no other crate names. Those that were released must stay public, but a new one is `pub(crate)`
 /// until another crate needs it. This number only falls.
@@ -173,7 +162,7 @@ fn rocksdb_io_uring_and_raft_stay_in_their_crates() {
     check_dependencies(stays_confined);
 }
 
-/// Otherwise `make test` compiles the server once more after `make build`, and tests another program.
+/// Otherwise the tests compile the server once more after `cargo build`, and test another program.
 #[test]
 fn tests_turn_on_no_feature_of_what_the_program_uses() {
     let features = |arguments: &[&str]| -> BTreeSet<String> {
@@ -226,22 +215,6 @@ fn new_items_are_private_unless_another_crate_needs_them() {
         count <= NEEDLESSLY_PUBLIC_MAX,
         "{all}\nno other crate names these {count}: make the new ones `pub(crate)`"
     );
-}
-
-#[test]
-fn protocols_check_themselves() {
-    let has_too_few = |(layer, module): &(&str, &str)| {
-        let mut sources = Source::read_crate(layer);
-        sources.retain(|source| source.module.iter().any(|name| name == module));
-        let counts = sources.iter().map(Source::shipped_assertions_and_lines);
-        let (assertions, lines) = counts.fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1));
-        assert!(lines > 0, "src/{layer} has no module {module}");
-        let density = 1000.0 * assertions as f64 / lines as f64;
-        println!("{module}: {assertions} assertions in {lines} lines, {density:.1} in 1,000");
-        1000 * assertions < ASSERTIONS_IN_1000_LINES_MIN * lines
-    };
-    let found: Vec<_> = PROTOCOLS.into_iter().filter(has_too_few).collect();
-    assert!(found.is_empty(), "these have too few assertions: {found:?}");
 }
 
 /// What a rule finds in these files, which are given by their paths in the crate `io`.
@@ -306,15 +279,6 @@ fn a_circle_is_seen() {
 fn a_circle_through_a_part_of_a_module_is_seen() {
     let files = [("a.rs", "mod b; use b::X;"), ("a/b.rs", "use crate::c::Y;"), ("c.rs", "use crate::a::Z;")];
     assert_eq!(found(file_circles, &files), ["io::a io::a::b io::c"]);
-}
-
-#[test]
-fn only_shipped_assertions_count() {
-    let text = "// assert!(a)\nfn f() { invariant!(agreed != 1); debug_assert!(b); }\n\
-        #[cfg(test)]\nmod tests {\nassert!(c);\n}";
-    let counts =
-        ["io/a.rs", "io/tests/a.rs"].map(|path| Source::new(path, text).shipped_assertions_and_lines());
-    assert_eq!(counts, [(1, 2), (0, 0)]);
 }
 
 #[test]

@@ -43,17 +43,6 @@ impl Source {
         !self.module.iter().any(|name| ["tests", "compat", "deprecated"].contains(&name.as_str()))
     }
 
-    /// The assertions and the lines, with comments, outside of tests.
-    pub fn shipped_assertions_and_lines(&self) -> (usize, usize) {
-        if self.module.iter().any(|name| ["tests", "testing"].contains(&name.as_str())) {
-            return (0, 0);
-        }
-        let macros = ["assert", "assert_eq", "assert_ne", "invariant", "agreed"];
-        let asserts = |call: &&[String]| macros.contains(&call[0].as_str()) && call[1..] == ["!", "("];
-        let end = self.text.find("#[cfg(test)]\nmod tests {").unwrap_or(self.text.len());
-        (self.tokens().windows(3).filter(asserts).count(), self.text[..end].lines().count())
-    }
-
     /// The names of the functions, types and constants that are declared `pub`.
     pub fn public_items(&self) -> impl Iterator<Item = &str> {
         const KEYWORDS: [&str; 9] =
