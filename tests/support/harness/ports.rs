@@ -2,8 +2,9 @@
 //! free: two servers would share it without an error. All ports are below those that the kernel gives to connections.
 
 use std::collections::VecDeque;
-use std::fs::{File, create_dir_all};
+use std::fs::{self, File, Permissions};
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Mutex;
 
 const FIRST: u16 = 21_000;
@@ -24,11 +25,16 @@ pub struct Ports {
 
 pub fn reserve() -> Ports {
     let dir = std::env::temp_dir().join("haypile-test-ports");
-    create_dir_all(&dir).expect("the temporary directory is writable");
+    // All users of a machine share its ports, and so these locks.
+    if fs::create_dir(&dir).is_ok() {
+        fs::set_permissions(&dir, Permissions::from_mode(0o1777)).expect("it is ours");
+    }
     let start = fastrand::u16(..BLOCKS);
     for step in 0..BLOCKS {
         let first = FIRST + (start + step) % BLOCKS * BLOCK;
-        let lock = File::create(dir.join(first.to_string())).expect("the temporary directory is writable");
+        let path = dir.join(first.to_string());
+        let lock = File::create(&path).or_else(|_| File::open(&path));
+        let lock = lock.expect("the temporary directory is writable");
         let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
         if lock.try_lock().is_ok() && (first..first + BLOCK).all(free) {
             let mut recent = RECENT.lock().expect("no thread panics with this lock");
