@@ -7,6 +7,7 @@ use haypile_tests::args;
 use haypile_tests::filling::{MIB, each, fill, noise};
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::eventually;
+use haypile_tests::simulator::in_simulated_time;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -165,17 +166,19 @@ fn with_little_garbage() -> (Server, u64) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_lull_is_no_reason_to_rewrite_the_files_for_little_garbage() {
-    let (server, file_bytes) = with_little_garbage();
-    std::thread::sleep(Duration::from_secs(30));
-    assert!(server.client().info("file_bytes") > file_bytes - MIB);
+    in_simulated_time(|| {
+        let (server, file_bytes) = with_little_garbage();
+        std::thread::sleep(Duration::from_secs(30));
+        assert!(server.client().info("file_bytes") > file_bytes - MIB);
+    });
 }
 
 #[test]
-#[ignore = "it waits for minutes: make test-long"]
 fn an_idle_server_gives_back_little_garbage_too() {
-    let (server, file_bytes) = with_little_garbage();
-    std::thread::sleep(Duration::from_secs(120));
-    shrinks_to(&server, file_bytes - 8 * MIB);
+    in_simulated_time(|| {
+        let (server, file_bytes) = with_little_garbage();
+        std::thread::sleep(Duration::from_secs(120));
+        shrinks_to(&server, file_bytes - 8 * MIB);
+    });
 }

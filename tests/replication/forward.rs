@@ -3,6 +3,7 @@
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::{eventually, pk};
+use haypile_tests::simulator::in_simulated_time;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -316,23 +317,24 @@ fn nobody_waits_for_ever_for_a_node_that_hangs() {
 }
 
 #[test]
-#[ignore = "takes a minute and a half: make test-long"]
 fn a_pause_of_the_other_node_ends_no_wait() {
-    let (left, right) = pair();
-    let (list, one, other) = (key("list", true), key("one", true), key("other", true));
-    let (mut waits, mut held, mut owner) = (left.client(), left.client(), right.client());
-    waits.send(&args!["BLPOP", list, "0"]).expect("it is connected");
-    eventually("it waits there", || owner.info("blocked_clients") == 1);
-    assert_eq!(owner.ask("CLIENT PAUSE 600000 ALL"), Value::ok());
-    held.send(&args!["EXISTS", one, other]).expect("it is connected");
-    thread::sleep(Duration::from_secs(85));
-    assert_eq!(owner.ask("CLIENT UNPAUSE"), Value::ok());
-    assert_eq!(held.read().expect("it is answered"), Value::Int(0));
-    assert_eq!(owner.must(&args!["RPUSH", list, "x"]), Value::Int(1));
-    assert_eq!(
-        waits.read().expect("it is answered"),
-        Value::Array(vec![Value::bulk(&list), Value::bulk("x")])
-    );
+    in_simulated_time(|| {
+        let (left, right) = pair();
+        let (list, one, other) = (key("list", true), key("one", true), key("other", true));
+        let (mut waits, mut held, mut owner) = (left.client(), left.client(), right.client());
+        waits.send(&args!["BLPOP", list, "0"]).expect("it is connected");
+        eventually("it waits there", || owner.info("blocked_clients") == 1);
+        assert_eq!(owner.ask("CLIENT PAUSE 600000 ALL"), Value::ok());
+        held.send(&args!["EXISTS", one, other]).expect("it is connected");
+        thread::sleep(Duration::from_secs(85));
+        assert_eq!(owner.ask("CLIENT UNPAUSE"), Value::ok());
+        assert_eq!(held.read().expect("it is answered"), Value::Int(0));
+        assert_eq!(owner.must(&args!["RPUSH", list, "x"]), Value::Int(1));
+        assert_eq!(
+            waits.read().expect("it is answered"),
+            Value::Array(vec![Value::bulk(&list), Value::bulk("x")])
+        );
+    });
 }
 
 /// Pauses `right`, and sends it more through `left` than its sockets take. Each client awaits 15 replies.

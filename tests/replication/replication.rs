@@ -6,6 +6,7 @@ use haypile_tests::nodes::{
     assert_same, caught_up, contents, eventually, info, info_text, is_up, metrics, pk, replicate,
     restart_as_configured,
 };
+use haypile_tests::simulator::in_simulated_time;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -348,24 +349,26 @@ fn a_former_primary_fetches_the_keys_that_differ_and_nothing_is_copied() {
 /// Files have dropped the deleted hash, and the memtable of which they were made is still in memory.
 #[test]
 fn a_deleted_hash_that_a_rewind_brings_back_has_no_field_of_the_dropped_history() {
-    let (first, second) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
-    let mut client = first.client();
-    let fields = (0..12_000).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
-    client.must_all(&fields.collect::<Vec<_>>());
-    assert_eq!(client.ask("SAVE"), Value::ok());
-    replicate(&second, &first);
-    eventually("it follows", || caught_up(&second, &first));
-    assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
-    assert_eq!(second.client().ask("SET other 1"), Value::ok());
-    for line in ["HSET hash ghost 1", "HDEL hash f1", "DEL hash"] {
-        assert_eq!(client.ask(line), Value::Int(1), "{line}");
-    }
-    // Until its space is given back.
-    std::thread::sleep(Duration::from_secs(15));
-    replicate(&first, &second);
-    eventually("it is back", || client.ask("HLEN hash") == Value::Int(12_000));
-    assert_eq!(info(&second, "copies_begun"), "0");
-    assert_eq!(client.ask("HGET hash ghost"), Value::NilBulk);
+    in_simulated_time(|| {
+        let (first, second) = (Server::start(Options::shards(1)), Server::start(Options::shards(1)));
+        let mut client = first.client();
+        let fields = (0..12_000).map(|at| args!["HSET", "hash", format!("f{at}"), "v"]);
+        client.must_all(&fields.collect::<Vec<_>>());
+        assert_eq!(client.ask("SAVE"), Value::ok());
+        replicate(&second, &first);
+        eventually("it follows", || caught_up(&second, &first));
+        assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());
+        assert_eq!(second.client().ask("SET other 1"), Value::ok());
+        for line in ["HSET hash ghost 1", "HDEL hash f1", "DEL hash"] {
+            assert_eq!(client.ask(line), Value::Int(1), "{line}");
+        }
+        // Until its space is given back.
+        std::thread::sleep(Duration::from_secs(15));
+        replicate(&first, &second);
+        eventually("it is back", || client.ask("HLEN hash") == Value::Int(12_000));
+        assert_eq!(info(&second, "copies_begun"), "0");
+        assert_eq!(client.ask("HGET hash ghost"), Value::NilBulk);
+    });
 }
 
 /// The memtable has thrown the deleted hash away, with a field that a replay of the log would keep.

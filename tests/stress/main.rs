@@ -30,7 +30,7 @@ use case::{Case, Event, Fault};
 use haypile_tests::harness::Options;
 use haypile_tests::repository;
 use plan::{Catalog, bank_case_of, case_of};
-use run::{Report, run, simulator};
+use run::{Report, run};
 use search::Search;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,11 +47,8 @@ const REPEATED: u64 = 21;
 
 /// If not, the test is left out.
 fn can_simulate() -> bool {
-    let tried = simulator().args(["0", "true"]).output().expect("haypile-sim is built");
-    if !tried.status.success() {
-        haypile_tests::left_out(String::from_utf8_lossy(&tried.stderr));
-    }
-    tried.status.success() && Options::redis_8().is_some()
+    haypile_tests::simulator::try_simulator().map_err(haypile_tests::left_out).is_ok()
+        && Options::redis_8().is_some()
 }
 
 fn must_pass(name: &str, case: &Case) -> Report {

@@ -6,11 +6,11 @@ use crate::machines::{is_simulated, machine_of};
 use crate::model::Model;
 use crate::service::Service;
 use haypile_tests::harness::{Options, Server};
+use haypile_tests::simulator::simulator;
 use serde_json::{Value, json};
 use std::io::{Seek, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Instant, SystemTime};
 
 /// Of each node, in a report.
@@ -120,10 +120,6 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
         report.logs += &format!("--- the node at port {}:\n{}", node.port(), node.log_tail_of(LOG_BYTES));
     }
     report
-}
-
-pub fn simulator() -> Command {
-    Command::new(haypile_tests::programs_dir().join("haypile-sim"))
 }
 
 /// Has this program run `inside_the_simulator`.

@@ -18,25 +18,18 @@ pub mod pair;
 pub mod preload;
 pub mod redis_data;
 pub mod scripts;
+pub mod simulator;
 
 pub use left_out::left_out;
 
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 /// The top folder of the repository.
 pub fn repository() -> &'static Path {
-    // Checkouts share one target directory, so another one may have built this. Cargo says which one runs it.
-    static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| {
-        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into()).into()
-    });
-    PACKAGE
-        .ancestors()
-        .find(|dir| dir.join("tests/support").is_dir())
-        .expect("the package is in the repository")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in the repository")
 }
 
-/// The folder in which cargo puts programs, such as `target/release`. Test programs are in its `deps`.
+/// The folder in which cargo puts programs, such as `target/debug`. Test programs are in its `deps`.
 pub fn programs_dir() -> PathBuf {
     let test = std::env::current_exe().expect("Linux tells it");
     test.ancestors().nth(2).expect("the test is in a target directory").to_owned()
