@@ -28,7 +28,6 @@ fn tenant_of(cluster: &Cluster) -> Client {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn no_kind_of_write_takes_a_table_far_above_its_bound() {
     const SCRIPT: &str = "return redis.call('set', KEYS[1], ARGV[1])";
     let pairs = |number: usize, keys: usize| {
@@ -52,7 +51,6 @@ fn no_kind_of_write_takes_a_table_far_above_its_bound() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_fast_writer_waits_for_eviction_and_is_not_refused_for_what_compresses() {
     let (cluster, mut tenant) = with_tenant();
     let zeros = each(&mut tenant, 0..3000, |key| args!["SET", format!("zeros{key}"), [0; VALUE_BYTES]]);
@@ -67,7 +65,6 @@ fn a_fast_writer_waits_for_eviction_and_is_not_refused_for_what_compresses() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_table_keeps_its_keys_beside_one_that_compresses_well() {
     let (cluster, mut tenant) = with_tenant();
     for node in &cluster.nodes {
@@ -87,7 +84,6 @@ fn a_table_keeps_its_keys_beside_one_that_compresses_well() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_cache_that_is_emptied_while_it_evicts_refuses_nothing() {
     let (cluster, mut tenant) = with_tenant();
     for node in &cluster.nodes {
@@ -152,7 +148,6 @@ fn a_table_at_its_bound_is_refused_or_evicted_and_the_others_go_on() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn nothing_is_evicted_when_the_slots_of_a_table_within_its_bound_change_hands() {
     const KEYS: usize = 2000;
     let mut cluster = Cluster::three(&["--maxmemory-policy", "allkeys-lru"]);

@@ -269,7 +269,6 @@ fn they_are_migrated_into_a_cluster_moved_with_their_slots_and_migrated_back() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn they_are_evicted_at_the_bound_on_the_disk() {
     let bounded = ["--max-disk-bytes", "64MiB", "--maxmemory-policy", "allkeys-lru"];
     let server = Server::start(Options::shards(1).memory_budget("64MiB").with(&bounded));

@@ -75,7 +75,6 @@ fn ten_times_the_bound_is_written() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn lru_keeps_what_is_read_and_lrm_what_is_written() {
     for (policy, keeps_read) in [("allkeys-lru", true), ("allkeys-lrm", false)] {
         let (_server, mut client) = cache(policy);
@@ -95,7 +94,6 @@ fn lru_keeps_what_is_read_and_lrm_what_is_written() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn lfu_keeps_frequent_keys_through_a_scan_and_random_keeps_some_of_all() {
     let (_server, mut client) = cache("allkeys-lfu");
     fill(&mut client, "often", 0..200, VALUE_BYTES, &[]);
@@ -164,13 +162,11 @@ fn pages_in_use_among_counters(options: Options, counters: usize) -> usize {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn few_pages_in_use_stay_among_many_counters() {
     assert_eq!(pages_in_use_among_counters(options(1, 64, "volatile-lru"), 150_000), 30);
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn few_pages_that_expire_late_stay_among_many_counters() {
     assert_eq!(pages_in_use_among_counters(options(1, 64, "volatile-ttl"), 150_000), 30);
 }
@@ -184,7 +180,6 @@ fn few_pages_in_use_stay_among_very_many_counters() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn keys_in_use_stay_where_a_sample_has_few_keys_or_only_neighbours() {
     // Most slots are empty; and one slot has all keys.
     for (tag, hot, bytes) in [("", 5, 2 << 20), ("{tag}", 100, 60_000)] {
@@ -215,7 +210,6 @@ fn many_counters_in_use_stay_among_few_idle_pages() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn collections_and_long_strings_are_evicted_and_subscribers_hear_of_it() {
     let (server, mut client) = cache("allkeys-lru");
     let mut subscriber = server.client();
@@ -261,7 +255,6 @@ fn a_value_that_cannot_fit_is_refused_and_nothing_is_evicted_for_it() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_policy_in_a_redis_file_evicts_nothing_until_there_is_a_bound() {
     let file = tempfile::NamedTempFile::with_suffix(".conf").unwrap();
     std::fs::write(file.path(), "maxmemory 64mb\nmaxmemory-policy allkeys-lru\n").unwrap();
@@ -309,7 +302,6 @@ fn eviction_ends_when_the_bound_is_removed() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
 fn a_value_that_cannot_fit_is_refused_whichever_shard_coordinates_and_may_be_renamed() {
     let server = Server::start(Options::shards(2).memory_budget("1GiB"));
     let (mut client, value) = (server.client(), vec![7; 17 << 20]);
