@@ -13,10 +13,10 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  check:
+  lint:
     uses: ./.github/workflows/make.yml
     with:
-      goals: rust-tools check
+      goals: rust-tools lint
   test:
     uses: ./.github/workflows/make.yml
     with:

@@ -31,6 +31,7 @@ jobs:
       options: --privileged --init --volume /tmp
     env:
       XDG_CACHE_HOME: /var/cache
+      CARGO_TARGET_DIR: /var/cache/haypile/target
       # The checkout belongs to the runner's user, and make runs as root.
       GIT_CONFIG_COUNT: "1"
       GIT_CONFIG_KEY_0: safe.directory

@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        goals: [test-long, sim SECONDS=7200, fuzz, audit]
+        goals: [test-long, sim SECONDS=7200 RELEASE=1, fuzz, audit]
     uses: ./.github/workflows/make.yml
     with:
       goals: ${{ matrix.goals }}

@@ -1,6 +1,6 @@
 //! Programs of earlier releases, for tests with nodes of both versions.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -15,7 +15,7 @@ pub fn program(release: &str) -> PathBuf {
     let programs = crate::programs_dir();
     let target = programs.parent().expect("it is in the target directory");
     let name = format!("haypile-{release}");
-    let program = target.join("release").join(&name);
+    let program = target.join("debug").join(&name);
     if program.exists() {
         return program;
     }
@@ -43,15 +43,13 @@ pub fn program(release: &str) -> PathBuf {
     let mut cargo = Command::new("cargo");
     // Cargo would take today's crates for those of the release, which have the same names and older files. It keeps
     // what was built with another wrapper apart.
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env");
-    // With today's profile, RocksDB is the same and is not built again.
-    cargo.arg("--config").arg(today.join("Cargo.toml")).args([
-        "build",
-        "--release",
-        "--locked",
-        "--bin",
-        &name,
-    ]);
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", today.join("tests/support/old-rustc")).env("CARGO_INCREMENTAL", "0");
+    // With today's profile, the dependencies are the same and are not built again.
+    let manifest = fs::read_to_string(today.join("Cargo.toml")).expect("it has one");
+    let profiles = source.path().join("profiles.toml");
+    fs::write(&profiles, &manifest[manifest.find("\n[profile.").expect("they come last")..])
+        .expect("it is ours");
+    cargo.arg("--config").arg(profiles).args(["build", "--locked", "--bin", &name]);
     // The library of `.ci/rocksdb` calls Snappy, which the first release did not link.
     if main == "src/main.rs" {
         cargo.args(["--features", "rocksdb/snappy"]);
