@@ -4,6 +4,7 @@
 //! primary. Every record that a majority had acknowledged is on at least one voter, and the voter with the
 //! newest record of a slot also has all older ones.
 
+use crate::invariants::groups_by_slot;
 use crate::map::{ChangedGroups, FIRST, Map, ReplicaGroup, all_as_text};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
@@ -109,8 +110,9 @@ pub fn choose(
 fn check_choice(map: &Map, asked: &TableSlots, votes: &BTreeMap<String, Vote>, chosen: &ChangedGroups) {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let has_voted = |node: &String| votes.contains_key(node);
+    let groups = groups_by_slot(map);
     for (name, new) in chosen {
-        let old = map.group(name.0, name.1);
+        let old = groups[name];
         assert!(set::holds(asked, name.0, name.1), "the voters' promises cover {name:?}");
         assert!(old.has_majority(has_voted), "a majority of {old:?} has voted: {:?}", votes.keys());
         assert!(old.has(&new.primary), "only a member is elected: {old:?} to {new:?}");

@@ -2,22 +2,29 @@
 
 use crate::map::{Map, ReplicaGroup};
 use haypile_base::invariant;
-use haypile_base::slot::set;
+use haypile_base::slot::{Slot, TableId, set};
 use std::collections::BTreeMap;
+
+/// For checks of many slots, because `Map::group` looks through the groups of all tables.
+pub(crate) fn groups_by_slot(map: &Map) -> BTreeMap<(TableId, Slot), &ReplicaGroup> {
+    map.groups()
+        .flat_map(|(group, slots)| slots.iter().map(move |slot| ((group.table, *slot), group)))
+        .collect()
+}
 
 /// `next` is about to replace `map` in the registry.
 pub(crate) fn check_next_map(map: &Map, next: &Map) {
     for table in map.tables().filter(|table| next.has_table(*table)) {
         invariant!(map.slots_in(table) == next.slots_in(table), "{table:?} keeps its number of slots");
     }
+    let groups = groups_by_slot(next);
     let (confirmed, levels) = (set::without(map.unconfirmed(), next.unconfirmed()), next.levels());
     for (table, slot) in set::each(&confirmed).filter(|(table, _)| levels.get(table) > Some(&0)) {
-        let (group, copies) = (next.group(table, slot), usize::from(next.copies(table, 0)));
+        let (group, copies) = (groups[&(table, slot)], usize::from(next.copies(table, 0)));
         invariant!(group.members.len() >= copies, "a slot is `majority` only with all copies: {group:?}");
     }
-    let groups: BTreeMap<_, _> = next.groups().collect();
-    for (old, slots) in map.groups().filter(|(old, slots)| groups.get(old) != Some(slots)) {
-        for (new, _) in next.groups_of(old.table).filter(|(_, of)| !of.is_disjoint(slots)) {
+    for (old, slots) in map.groups() {
+        for new in slots.iter().filter_map(|slot| groups.get(&(old.table, *slot))) {
             let is_new_term = new.epoch == next.epoch();
             assert!(new.epoch >= old.epoch, "a slot's term never falls: {old:?} to {new:?}");
             assert!(new.primary == old.primary || is_new_term, "a term has one primary: {old:?} to {new:?}");
