@@ -35,6 +35,8 @@ ANY_REDIS := PATH="$$PATH:$(dir $(HAYPILE_REDIS))"
 .PHONY: setup program serve cluster build deb lint oldest-rust check test second-stage loom test-long stress sim yardstick fuzz
 .PHONY: lint-tools check-tools test-tools deb-tools
 
+.DEFAULT_GOAL := build
+
 # After this, plain cargo works.
 setup:
 	@.ci/packages $(BUILD_PACKAGES)
@@ -89,9 +91,10 @@ ifeq ($(IN)$(ONLY),)
 test: test-tools check
 	@$(MAKE) --no-print-directory second-stage
 else
-test: program test-tools
+test: program check-tools
+	@$(MAKE) --no-print-directory test-tools || echo "without these, some tests of the second stage cannot run" >&2
 	@cargo build --workspace --bin haypile-sim
-	@$(call TESTING,$(PROGRAM)) $(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
+	@$(ANY_REDIS) $(call TESTING,$(PROGRAM)) $(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
 endif
 
 # The ignored tests take turns. The server's source chooses the share, so a failure comes again, and CI runs what you ran.
@@ -124,6 +127,7 @@ stress sim: program check-tools
 
 # How soon the simulator finds past faults that are put back.
 yardstick: setup check-tools
+	@.ci/packages patch
 	@HAYPILE_SEED=$(SEED) HAYPILE_SECONDS=$(SECONDS) tests/stress/yardstick/run
 
 # A million inputs for everything that reads bytes of others.

@@ -33,8 +33,8 @@ fn what_is_installed_is_found_without_dpkg() {
 
 #[test]
 fn only_what_is_missing_is_asked_for() {
-    let asked = packages(&["g++", "libssl-dev", "xz-utils", "valgrind"]);
-    assert_eq!(asked, (false, "please install what Debian calls: libssl-dev valgrind\n".into()));
+    let asked = packages(&["g++", "xz-utils", "no-such-tool"]);
+    assert_eq!(asked, (false, "please install what Debian calls: no-such-tool\n".into()));
 }
 
 #[test]
@@ -79,4 +79,9 @@ fn a_new_checkout_gets_the_dependencies_of_the_last_but_not_its_program() {
             "{ran:?}"
         );
     }
+    let mut shared = Command::new(repository().join(".ci/target"));
+    let refused =
+        shared.args(["../first/target", "../last"]).current_dir(dir.path().join("second")).output().unwrap();
+    assert!(!refused.status.success(), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("belongs to the checkout"), "{refused:?}");
 }
