@@ -39,8 +39,9 @@ fn only_what_is_missing_is_asked_for() {
 
 #[test]
 fn the_oldest_rust_compiles_everything_and_the_library_has_not_grown() {
-    let mut command = Command::new("nice");
-    command.arg(repository().join(".ci/oldest-rust")).arg(place("HAYPILE_CACHE", ""));
+    let mut command = Command::new("chrt");
+    // Merely nice, it would take time from the compactions of other tests' servers.
+    command.args(["--idle", "0"]).arg(repository().join(".ci/oldest-rust")).arg(place("HAYPILE_CACHE", ""));
     // The library grows only on purpose, and not when the manual is written anew.
     let output = command.env_remove("UPDATE_EXPECT").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
