@@ -7,6 +7,7 @@
 //! deprecated type alias, but not about a deprecated `use`, which enums and tuple structs need.
 
 #![allow(deprecated, reason = "these aliases are the deprecated items")]
+#![allow(clippy::module_inception, reason = "the paths are released")]
 
 pub use crate::tools::backup;
 pub use crate::tools::capture;
