@@ -14,8 +14,9 @@ fn options(shards: u16, mib: u64, policy: &str) -> Options {
     Options::shards(shards).with(&["--max-disk-bytes", &format!("{mib}MiB"), "--maxmemory-policy", policy])
 }
 
+/// For tests that measure how many keys stay. With invariants on, up to two fifths fewer do.
 fn cache(policy: &str) -> (Server, Client) {
-    let server = Server::start(options(1, 64, policy));
+    let server = Server::start(options(1, 64, policy).measured());
     let client = server.client();
     (server, client)
 }
