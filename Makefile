@@ -88,7 +88,7 @@ check: setup check-tools
 # Both stages. Or the tests of either with a word in their name: make test ONLY=blocking. That builds the unit tests of
 # every crate. IN builds only the server and one folder of tests/: make test IN=commands ONLY=blocking.
 ifeq ($(IN)$(ONLY),)
-test: test-tools check
+test: setup test-tools check
 	@$(MAKE) --no-print-directory second-stage
 else
 test: program check-tools
