@@ -300,9 +300,10 @@ fn wait_counts_the_replicas_at_every_primary_that_has_run_writes() {
     assert!(client.must_all(&set).iter().all(|reply| *reply == Value::ok()));
     ok(&mut client, "MSET a 1 b 2 c 3 d 4");
     assert_eq!(client.ask("WAIT 1 0"), Value::Int(1));
-    assert_eq!(client.ask("WAIT 2 50"), Value::Int(1));
+    // The nodes log the end of MSET after its reply, and a count may be lower while that record is on its way.
+    eventually("it times out with one", || client.ask("WAIT 2 50") == Value::Int(1));
     assert_eq!(client.ask("WAITAOF 1 1 0"), array([Value::Int(1), Value::Int(1)]));
-    assert_eq!(exec(&mut client, &["WAIT 2 0"]), array([Value::Int(1)]), "it does not block here");
+    eventually("it does not block here", || exec(&mut client, &["WAIT 2 0"]) == array([Value::Int(1)]));
     assert_eq!(client.ask("WAIT 1 -1").error_text(), "ERR timeout is negative");
 
     // A node that is suspended confirms nothing, so the keys of which it is the replica have none.
