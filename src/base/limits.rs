@@ -334,6 +334,19 @@ pub const CLAIM_RETRY_MS: std::ops::RangeInclusive<u64> = 10..=1_000;
 pub const SLOT_DIGESTS_MAX: usize = 16;
 /// How long a command that changes a node's slots waits for an earlier one.
 pub const SLOT_CHANGE_WAIT: Duration = Duration::from_secs(1);
+/// Internal: for how many changes of its primary a node remembers which position of a slot they followed.
+#[doc(hidden)]
+pub const OPENINGS_PER_SLOT_MAX: usize = 4;
+/// Internal: how long a node that has restarted waits for copies that do not answer, before a majority is enough to
+/// confirm what it has. The nodes of a cluster seldom start at the same moment.
+#[doc(hidden)]
+pub const RESTART_WAIT_MS: u64 = 10_000;
+/// Internal: the most connections beyond `maxclients` that a core keeps until they show whose they are, and for how
+/// long they may be idle.
+#[doc(hidden)]
+pub const RESERVED_CONNECTIONS_MAX: usize = 32;
+#[doc(hidden)]
+pub const RESERVED_IDLE_MS: u64 = 1_000;
 /// How long a command for another node's slot is tried again while that node cannot be reached, or the slot changes
 /// hands.
 pub const FORWARD_WAIT_MS: u64 = 5_000;
