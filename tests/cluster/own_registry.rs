@@ -145,6 +145,6 @@ fn what_cannot_work_is_said() {
     assert!(said.contains("this node is in the cluster shop, not else"), "{said}");
     nodes[0].terminate();
     fs::write(nodes[0].data_dir().join("registry"), "nothing\n").expect("it is writable");
-    let said = nodes[0].refused_restart();
-    assert!(said.contains("line 1") && said.contains("copies the registry from others"), "{said}");
+    nodes[0].restart();
+    says(&nodes[0], "the registry's file is damaged: copying it from other nodes");
 }

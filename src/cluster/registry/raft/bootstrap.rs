@@ -20,8 +20,7 @@ impl Member {
         let (mut complete_since, mut rests_until) = (None, Instant::now());
         loop {
             let metrics = self.raft.metrics().borrow().clone();
-            // Raft does not tell a member that it was removed, so it would stand for election for ever.
-            self.raft.runtime_config().elect(self.votes());
+            self.allow_elections();
             if metrics.current_leader != Some(self.id) {
                 locked(&self.wanted).take();
             }

@@ -2,6 +2,7 @@
 //! clients.
 
 use super::links::{Links, Network};
+use super::restart::{self, Candidates};
 use super::state::Change;
 use super::store::Store;
 use super::{ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, invitations};
@@ -54,6 +55,7 @@ pub struct Member {
     /// The leader sends nothing, so that another one is elected.
     pub steps_down: AtomicBool,
     pub trouble: Mutex<Option<String>>,
+    candidates: Mutex<Candidates>,
 }
 
 impl Member {
@@ -75,7 +77,8 @@ impl Member {
                         let member = Arc::new(member);
                         drop(started.send(Ok(member.clone())));
                         let invite = invitations::send(&member.url, &member.links);
-                        tokio::join!(member.take_part(), member.end_leases(), member.bound_log(), invite);
+                        let (confirm, leases) = (member.confirm_log(), member.end_leases());
+                        tokio::join!(confirm, member.take_part(), leases, member.bound_log(), invite);
                     }
                     Err(why) => drop(started.send(Err(why))),
                 }
@@ -106,7 +109,19 @@ impl Member {
         let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
         let (heard, changing, wanted, steps_down, trouble) = Default::default();
-        Ok(Member { url, links, id, raft, store, heard, changing, wanted, steps_down, trouble })
+        let candidates = Mutex::new(Candidates::Nobody);
+        Ok(Member { url, links, id, raft, store, heard, changing, wanted, steps_down, trouble, candidates })
+    }
+
+    async fn confirm_log(&self) {
+        let voters = || self.logged_voters().addresses;
+        restart::confirm_log((self.id, &self.links), || self.last_log(), voters, &self.candidates).await;
+        self.allow_elections();
+    }
+
+    /// Raft does not tell a member that it was removed, so it would stand for election for ever.
+    pub fn allow_elections(&self) {
+        self.raft.runtime_config().elect(self.votes() && *locked(&self.candidates) == Candidates::Any);
     }
 
     /// Whether this node leads, and has lately heard from a quorum.
@@ -166,6 +181,11 @@ impl Member {
         {
             // The request is for an earlier member at this address, whose votes and log are lost.
             return Err("another node was here, which kept the registry".into());
+        }
+        if let RegistryRequest::Vote(_, request) = &ask
+            && !locked(&self.candidates).include(request.last_log_id)
+        {
+            return Err("it has restarted, and another voter may have a longer log".into());
         }
         if let Some(elsewhere) = self.redirect(&ask).await? {
             return Ok(elsewhere);

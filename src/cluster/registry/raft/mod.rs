@@ -8,6 +8,7 @@ mod invitations;
 mod links;
 mod log_file;
 mod member;
+mod restart;
 mod search;
 mod state;
 mod store;

@@ -8,6 +8,7 @@ use super::state::{Applied, State};
 use super::{Id, Types};
 use haypile_base::knobs;
 use haypile_base::util::atomic_file;
+use haypile_base::util::files::if_there;
 use haypile_base::util::locked;
 use haypile_base::{agreed, invariant};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
@@ -158,18 +159,33 @@ fn read_line(line: &[u8]) -> Result<Record, String> {
     serde_json::from_slice(text).map_err(|error| error.to_string())
 }
 
+#[derive(Debug)]
+enum Unreadable {
+    Format(u32),
+    Damaged(String),
+}
+
+impl From<Unreadable> for String {
+    fn from(why: Unreadable) -> String {
+        match why {
+            Unreadable::Format(format) => format!("it has format {format}; this program knows {FORMAT}"),
+            Unreadable::Damaged(why) => why,
+        }
+    }
+}
+
 /// Parses the file, and returns the length of its valid part. A power failure may have torn the last line.
-fn read(text: &[u8]) -> Result<(LogContent, usize), String> {
+fn read(text: &[u8]) -> Result<(LogContent, usize), Unreadable> {
     let (mut content, mut at) = (LogContent::default(), 0);
     let mut lines = text.split_inclusive(|byte| *byte == b'\n').enumerate();
     for (number, line) in &mut lines {
         match read_line(line) {
             Ok(Record::Begin { format, .. }) if format != FORMAT => {
-                return Err(format!("it has format {format}; this program knows {FORMAT}"));
+                return Err(Unreadable::Format(format));
             }
             Ok(record) => content.take(record),
             Err(why) if number == 0 || lines.any(|(_, later)| read_line(later).is_ok()) => {
-                return Err(format!("line {}: {why}", number + 1));
+                return Err(Unreadable::Damaged(format!("line {}: {why}", number + 1)));
             }
             Err(_) => break,
         }
@@ -233,14 +249,21 @@ pub struct Store {
 }
 
 impl Store {
-    /// Reads the file. If there is none, this node is a new member and gets a random id.
+    /// Reads the file. If there is none, or it is damaged, this node is a new member and gets a random id.
     pub fn open(path: &Path) -> Result<Store, String> {
         let shown = |error: io::Error| error.to_string();
-        if !path.try_exists().map_err(shown)? {
-            let new = LogContent { id: fastrand::u64(1..), ..LogContent::default() };
-            atomic_file::replace(path, &new.compacted(&Applied::default())).map_err(shown)?;
+        let mut text = if_there(fs::read(path)).map_err(shown)?.unwrap_or_default();
+        if let Err(Unreadable::Damaged(why)) = read(&text) {
+            let kept = path.with_extension("damaged");
+            tracing::error!(why, kept = %kept.display(), "the registry's file is damaged: copying it from other nodes");
+            fs::rename(path, kept).map_err(shown)?;
+            text.clear();
         }
-        let text = fs::read(path).map_err(shown)?;
+        if text.is_empty() {
+            let new = LogContent { id: fastrand::u64(1..), ..LogContent::default() };
+            text = new.compacted(&Applied::default());
+            atomic_file::replace(path, &text).map_err(shown)?;
+        }
         let (mut content, length) = read(&text)?;
         let file = LogFile::open(path, &text[..length]).map_err(shown)?;
         content.free_bytes = file.free_bytes();
@@ -564,18 +587,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused() {
+    fn a_damaged_file_is_set_aside_and_one_of_a_later_format_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("registry");
         let text = line(&Record::Begin { format: FORMAT, id: 1 });
-        let newer = line(&Record::Begin { format: FORMAT + 1, id: 1 });
-        let damaged = [&text[..], b"00000000 {}\n", &text].concat();
-        for (text, why) in
-            [(newer, "format 2"), (damaged, "line 2: its checksum"), (b"else\n".to_vec(), "line 1")]
-        {
-            fs::write(&path, text).expect("it is writable");
-            let refused = Store::open(&path).map(|store| store.id()).expect_err(why);
-            assert!(refused.contains(why), "{refused}");
+        for damaged in [[&text[..], b"00000000 {}\n", &text].concat(), b"else\n".to_vec()] {
+            fs::write(&path, &damaged).expect("it is writable");
+            assert_ne!(Store::open(&path).expect("it begins anew").id(), 1, "it has forgotten its vote");
+            assert_eq!(fs::read(path.with_extension("damaged")).expect("it is kept"), damaged);
         }
+        fs::write(&path, line(&Record::Begin { format: FORMAT + 1, id: 1 })).expect("it is writable");
+        let refused = Store::open(&path).map(|store| store.id()).expect_err("it is of a later version");
+        assert!(refused.contains("format 2"), "{refused}");
     }
 }
