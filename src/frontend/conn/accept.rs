@@ -1,6 +1,7 @@
 //! Accepts new connections, or refuses them because of `maxclients` or protected mode.
 
 use super::client::connection::Connection;
+use super::client::reserve;
 use super::core::Core;
 use crate::request::session::Session;
 use haypile_commands::acl::users;
@@ -65,13 +66,12 @@ impl Listeners<ListenerId> {
     ) -> io::Result<()> {
         let config = core.node.config.clone();
         let is_encrypted = self.tls.contains(&listener) || self.own_tls.contains(&listener);
-        let stats = &mut core.owner.context.stats;
-        stats.connections_received += 1;
+        core.owner.context.stats.connections_received += 1;
         let users = users::now();
-        let refusal = if core.shared.clients.load(Ordering::Relaxed) >= config.maxclients as usize
+        let is_too_many = core.shared.clients.load(Ordering::Relaxed) >= config.maxclients as usize
             || core.connections.is_full()
-            || u64::try_from(ring.fd(socket)).is_ok_and(|fd| fd >= core.shared.fd_max)
-        {
+            || u64::try_from(ring.fd(socket)).is_ok_and(|fd| fd >= core.shared.fd_max);
+        let refusal = if is_too_many && !reserve::make_room(core, ring.fd(socket)) {
             Some(b"-ERR max number of clients reached\r\n".as_slice())
         } else if ring.peer_addr(socket).is_ok_and(|peer| !config.serves(peer.ip(), users.must_log_in())) {
             Some(PROTECTED)
@@ -79,7 +79,7 @@ impl Listeners<ListenerId> {
             None
         };
         if let Some(why) = refusal {
-            stats.connections_rejected += 1;
+            core.owner.context.stats.connections_rejected += 1;
             // A client that expects a TLS handshake could not read an error that comes before it.
             return if is_encrypted { ring.close(socket) } else { ring.send(socket, why.to_vec()) };
         }
@@ -116,7 +116,10 @@ impl Listeners<ListenerId> {
         session.begin_login(&users);
         let mut connection = Connection::new(0, socket, session);
         connection.tls = tls;
-        core.insert(connection);
+        let index = core.insert(connection);
+        if is_too_many {
+            reserve::add(core, index);
+        }
         Ok(())
     }
 }

@@ -51,6 +51,7 @@ use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::tracking::Tracking;
 use haypile_engine::scheduler::window::Window;
 use haypile_storage::binlog::Lsn;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -81,6 +82,8 @@ pub struct Core {
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
     pub timing: Timing,
+    /// The connections that came beyond `maxclients`, oldest first. Some may have left the reserve.
+    pub(super) reserve: VecDeque<u64>,
     /// False only in tests that compare results with and without the plain path.
     pub(super) has_plain_path: bool,
 }
@@ -127,6 +130,7 @@ impl Core {
             invalidations: Invalidations::default(),
             waits: Waits::default(),
             timing: Timing::new(&node.config),
+            reserve: VecDeque::new(),
             has_plain_path: FastPath::PlainCommands.is_on(),
             node,
         }
@@ -265,8 +269,10 @@ impl Core {
     /// What the next command of this connection has to take into account.
     #[inline]
     pub(super) fn gate(&self, index: ConnIndex) -> Gate {
-        let session = &self.connections[index].session;
+        let Connection { session, is_in_reserve, has_waited_in_vain, .. } = &self.connections[index];
         Gate {
+            is_in_reserve: *is_in_reserve,
+            has_waited_in_vain: *has_waited_in_vain,
             in_transaction: session.transaction.queue.is_some(),
             tracks_keys: session.tracking.is_some(),
             is_monitored: self.monitor.is_watched(),

@@ -8,7 +8,7 @@ use super::checks;
 use super::client::affinity::MoveBudget;
 use super::client::backpressure::MemoryWaits;
 use super::client::connection::{ConnIndex, Connection};
-use super::client::{counts, encrypted, fairness, limited};
+use super::client::{counts, encrypted, fairness, limited, reserve};
 use super::core::Core;
 use super::lane::LaneMessage;
 use super::nodes::forward::links::windows;
@@ -367,6 +367,7 @@ impl Serving {
     }
 
     fn end_idle(&mut self, monotonic_ms: u64) {
+        reserve::end_idle(&mut self.core, monotonic_ms);
         if !self.listeners.tls.is_empty() {
             encrypted::end_handshakes(&mut self.core.connections, monotonic_ms);
         }

@@ -85,6 +85,10 @@ pub struct Connection {
     pub(crate) paced_until_ms: u64,
     /// What it has sent lately, and the period in which it last did: see `note_input`.
     recent_input: (usize, u64),
+    /// It came beyond `maxclients`, and has not shown that it is another node's.
+    pub(crate) is_in_reserve: bool,
+    /// A command has waited in vain for its slot. Those that had arrived by then do not each wait as long again.
+    pub(crate) has_waited_in_vain: bool,
     pub paused: bool,
     /// Its input waits for a key, for replicas or for the end of a pause, so the client may give up.
     pub(super) waits_long: bool,
@@ -141,6 +145,8 @@ impl Connection {
             starved: None,
             paced_until_ms: 0,
             recent_input: (0, 0),
+            is_in_reserve: false,
+            has_waited_in_vain: false,
             paused: false,
             ended: false,
             closing: false,
@@ -167,6 +173,7 @@ impl Connection {
     pub(crate) fn note_input(&mut self, bytes: usize, monotonic_ms: u64) {
         let ((before, then), now) = (self.recent_input, monotonic_ms / limits::pacing::BUSY_WITHIN_MS);
         self.recent_input = (bytes + (before >> now.saturating_sub(then).min(31)), now);
+        self.has_waited_in_vain = false;
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -363,6 +370,16 @@ impl Connections {
     pub fn by_id(&self, id: u64) -> Option<ConnIndex> {
         let index = (id & ((1 << INDEX_BITS) - 1)) as usize;
         self.slab.get(index).filter(|connection| connection.id == id).map(|_| ConnIndex(index))
+    }
+
+    pub(crate) fn has_waited_in_vain(&self, ticket: ReplyTicket) -> bool {
+        self.by_id(ticket.conn()).is_some_and(|index| self[index].has_waited_in_vain)
+    }
+
+    pub(crate) fn note_waited_in_vain(&mut self, ticket: ReplyTicket) {
+        if let Some(index) = self.by_id(ticket.conn()) {
+            self[index].has_waited_in_vain = true;
+        }
     }
 
     pub fn by_socket(&self, socket: SocketId) -> Option<ConnIndex> {

@@ -1,7 +1,7 @@
 //! What is about clients: their connections, what they may send, and what they are sent.
 //!
 //! - `connection`, `input`, `pending`, `log_waits`, `encrypted`, `sending`: one connection, and the order of its replies.
-//! - `backpressure`, `memory`, `fairness`, `limiter`, `limited`, `protocol`, `rights`: what a client may use.
+//! - `backpressure`, `memory`, `fairness`, `limiter`, `limited`, `protocol`, `reserve`, `rights`: what a client may use.
 //! - `pubsub`, `tracking`: the messages and invalidations that stand between its replies.
 //! - `affinity`, `moving`: its move to another core. `list`, `counts`: what CLIENT LIST and INFO show of it.
 
@@ -21,6 +21,7 @@ mod moving;
 pub(crate) mod pending;
 pub(crate) mod protocol;
 pub(crate) mod pubsub;
+pub(crate) mod reserve;
 pub(crate) mod rights;
 mod sending;
 pub(crate) mod tracking;

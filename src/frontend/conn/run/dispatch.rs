@@ -9,7 +9,7 @@ use super::server_commands;
 use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Connection, Flow, Starved};
 use crate::conn::client::pending::{LogWait, ReplyOptions, ReplyTicket};
-use crate::conn::client::{backpressure, counts, fairness, limited, protocol, rights};
+use crate::conn::client::{backpressure, counts, fairness, limited, protocol, reserve, rights};
 use crate::conn::core::Core;
 use crate::conn::nodes::distributed::coordinator;
 use crate::conn::nodes::forward::work::{ForwardedWork, Takes};
@@ -265,7 +265,7 @@ impl Core {
         args: &Args<'_>,
     ) -> Result<Option<&'static KeyCommand>, Flow> {
         let session = &self.connections[index].session;
-        if self.gate(index).in_transaction {
+        if self.gate(index).in_transaction || self.gate(index).is_in_reserve {
             return Ok(None);
         }
         let Ok(Run::Keys(command)) = admission::admit(&self.commands, session, self.node_state(), args)
@@ -364,8 +364,10 @@ impl Core {
         if !matches!(run, Run::Keys(command) if command.spec.changes_one_key()) {
             self.owner.end_batches();
         }
+        let stopped = gate.is_in_reserve.then(|| reserve::stopped(self, index, run)).flatten();
+        let stopped = stopped.or_else(|| missing_tables::stopped(self, index, run, args));
         let limit = |core| gate.is_limited.then(|| limited::stopped(core, index, run, args)).flatten();
-        if let Some(flow) = missing_tables::stopped(self, index, run, args).or_else(|| limit(self)) {
+        if let Some(flow) = stopped.or_else(|| limit(self)) {
             return flow;
         }
         let is_queued = gate.in_transaction && !run.spec().has(flag::RUNS_IN_MULTI);

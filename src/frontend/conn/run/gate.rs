@@ -25,6 +25,10 @@ pub(crate) struct Gate {
     pub slots_paused: bool,
     /// This node may not answer as a primary: its lease has expired, or this link waits for a fence.
     pub is_fenced: bool,
+    /// The connection came beyond `maxclients`.
+    pub is_in_reserve: bool,
+    /// An earlier command of the pipeline has not reached its slot.
+    pub has_waited_in_vain: bool,
 }
 
 impl Gate {
@@ -39,6 +43,8 @@ impl Gate {
             is_limited,
             slots_paused,
             is_fenced,
+            is_in_reserve,
+            has_waited_in_vain,
         } = self;
         let needs_full_path = admission::is_restricted(session, node_state)
             || in_transaction
@@ -47,7 +53,9 @@ impl Gate {
             || holds_commands
             || is_limited
             || slots_paused
-            || is_fenced;
+            || is_fenced
+            || is_in_reserve
+            || has_waited_in_vain;
         !needs_full_path
     }
 }
@@ -68,6 +76,8 @@ mod tests {
         is_limited: false,
         slots_paused: false,
         is_fenced: false,
+        is_in_reserve: false,
+        has_waited_in_vain: false,
     };
     const PRIMARY: NodeState = NodeState {
         must_log_in: false,
@@ -90,6 +100,8 @@ mod tests {
             Gate { is_limited: true, ..OPEN },
             Gate { slots_paused: true, ..OPEN },
             Gate { is_fenced: true, ..OPEN },
+            Gate { is_in_reserve: true, ..OPEN },
+            Gate { has_waited_in_vain: true, ..OPEN },
         ];
         for (at, gate) in closed.into_iter().enumerate() {
             assert!(!gate.is_open(&session(), PRIMARY), "condition {at}");

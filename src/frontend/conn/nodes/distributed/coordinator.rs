@@ -29,7 +29,7 @@ use haypile_storage::store::tx::Effect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) const UNREACHABLE: ClientError =
+pub(crate) const UNREACHABLE: ClientError =
     ClientError::fixed("CLUSTERDOWN the node that has this slot cannot be reached");
 
 /// Starts a command whose reply has been reserved. No other command of its connection is under way.
@@ -113,13 +113,19 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    pub async fn after(&mut self, failure: Failure) -> Result<(), ClientError> {
+    pub async fn after(&mut self, ticket: ReplyTicket, failure: Failure) -> Result<(), ClientError> {
         let patience_ms = match failure {
             Failure::Error { error } => return Err(error),
             Failure::Paused => limits::FORWARD_PATIENCE.as_millis() as u64,
+            Failure::Unavailable | Failure::Lost
+                if with_core(|core| core.connections.has_waited_in_vain(ticket)) =>
+            {
+                0
+            }
             Failure::Busy | Failure::Unavailable | Failure::Lost => limits::FORWARD_WAIT_MS,
         };
         if now_ms() >= *self.since_ms.get_or_insert_with(now_ms) + patience_ms {
+            with_core(|core| core.connections.note_waited_in_vain(ticket));
             return Err(UNREACHABLE);
         }
         self.count += 1;
@@ -138,7 +144,7 @@ async fn coordinate(
     let mut plan = loop {
         match Plan::new(call.clone()) {
             Ok(plan) => break plan,
-            Err(failure) => retries.after(failure).await?,
+            Err(failure) => retries.after(ticket, failure).await?,
         }
     };
     // A woken client goes before the clients that are blocked on its keys, or it would wait for itself.
@@ -167,7 +173,7 @@ async fn coordinate(
                 Err(other) => failure = other,
             }
         }
-        retries.after(failure).await?;
+        retries.after(ticket, failure).await?;
         with_core(|core| core.owner.context.stats.distributed_retries += 1);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn watch(core: &mut Core, ticket: ReplyTicket, keys: Vec<Key>) {
     let bytes: usize = keys.iter().map(|(_, name)| name.len()).sum();
     let fits = before.unwrap_or(0) + keys.len() <= KEYS_MAX && bytes <= BYTES_MAX;
     core.tasks.spawn(async move {
-        let watched = if fits { watch_at_primaries(keys).await } else { Err(too_large()) };
+        let watched = if fits { watch_at_primaries(ticket, keys).await } else { Err(too_large()) };
         with_core(|core| {
             let reply = match watched {
                 Ok(watched) => {
@@ -50,12 +50,12 @@ pub(crate) fn watch(core: &mut Core, ticket: ReplyTicket, keys: Vec<Key>) {
     });
 }
 
-async fn watch_at_primaries(keys: Vec<Key>) -> Result<Vec<Watched>, ClientError> {
+async fn watch_at_primaries(ticket: ReplyTicket, keys: Vec<Key>) -> Result<Vec<Watched>, ClientError> {
     let mut retries = Retries::default();
     loop {
         match until(now_ms() + ATTEMPT_MS, try_watch(keys.clone())).await.unwrap_or(Err(Failure::Lost)) {
             Ok(watched) => return Ok(watched),
-            Err(failure) => retries.after(failure).await?,
+            Err(failure) => retries.after(ticket, failure).await?,
         }
     }
 }

@@ -182,7 +182,7 @@ impl Core {
     /// Forwards a command to another node.
     pub fn forward(&mut self, index: ConnIndex, call: &Call<'_>, peer: &Arc<Peer>) -> Flow {
         let spec = &call.command.spec;
-        let connection = &mut self.connections[index];
+        let connection = &self.connections[index];
         let takes = match () {
             () if call.command.may_wait(&call.args) => Takes::UntilServed,
             () if spec.keys.of(&call.args).is_ok_and(|keys| keys.len() > 1) => Takes::Long,
@@ -191,6 +191,11 @@ impl Core {
         if takes != Takes::Little && !connection.pending.is_empty() {
             return Flow::Blocked;
         }
+        if connection.has_waited_in_vain && self.node.status().silent.contains(peer) {
+            self.refuse(index, coordinator::UNREACHABLE, Some(spec.called(&call.args)));
+            return Flow::Next;
+        }
+        let connection = &mut self.connections[index];
         if self.forwarding.is_full(peer, call.table, &self.node.config) {
             return Flow::Starved;
         }
@@ -368,6 +373,9 @@ impl Core {
             if is_optional {
                 self.answer_forwarded(&forwarded, Reply::Ready(Bytes::from_static(b":0\r\n")));
             } else if was_connected && written.contains(&target) {
+                if why == NO_ANSWER && !self.has_left(&forwarded.work, &peer) {
+                    self.connections.note_waited_in_vain(forwarded.ticket);
+                }
                 let error =
                     format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
                 self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)));
@@ -382,7 +390,10 @@ impl Core {
 
     fn forward_later(&mut self, forwarded: Forwarded) {
         let now_ms = self.owner.context.clock.monotonic_ms();
-        if now_ms < forwarded.until_ms {
+        // A blocking command may have been sent on long after the command that waited.
+        let is_hopeless =
+            forwarded.takes != Takes::UntilServed && self.connections.has_waited_in_vain(forwarded.ticket);
+        if now_ms < forwarded.until_ms && !is_hopeless {
             self.connections.make_barrier(forwarded.ticket);
             // A slot that moves is served again soon. Before each pause, nodes may have redirected the
             // command a few times.
@@ -390,8 +401,8 @@ impl Core {
             let pause_ms = forwarded.share.as_ref().map_or(pause_ms, Share::pause_ms);
             return self.retries.wait_until(now_ms + pause_ms, forwarded);
         }
-        let error = ClientError::fixed("CLUSTERDOWN the node that has this slot cannot be reached");
-        self.answer_forwarded(&forwarded, Reply::Error(error));
+        self.connections.note_waited_in_vain(forwarded.ticket);
+        self.answer_forwarded(&forwarded, Reply::Error(coordinator::UNREACHABLE));
     }
 
     /// Gives a reply to the client, or merges it with the replies of other nodes to the same command.
