@@ -90,6 +90,12 @@ groups:
     annotations:
       summary: "Table {{ $labels.table }} would not survive another failure, as {{ $labels.instance }} sees it"
       action: "Start or replace the nodes that haypile cluster status misses."
+  - alert: HaypileNodeStalls
+    expr: max by (job, node) (haypile_node_stalling) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.node }} keeps standing still, and hands its slots to other nodes"
+      action: "Check its machine for swapping, CPU throttling and other load."
   - alert: HaypileFollowerBehind
     expr: haypile_follower_behind_records > 100000
     for: 5m

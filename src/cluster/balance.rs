@@ -33,6 +33,9 @@ pub struct Announcement {
     pub process: u64,
     /// It is shutting down. It still sends heartbeats, but must not get back the slots that it hands over.
     pub stopping: bool,
+    /// Internal: it would hand back the slots that it gets.
+    #[doc(hidden)]
+    pub impaired: bool,
 }
 
 /// How long no node must have come or gone before slots move.
@@ -226,7 +229,8 @@ impl Balancer {
         history.nodes.retain(|id, _| is_on && stays(id));
         for (id, node) in known.nodes.iter().filter(|(id, _)| is_on && stays(id)) {
             let said = self.announced.get(id);
-            let is_up = node.state == NodeState::There && !said.is_some_and(|said| said.stopping);
+            let is_up =
+                node.state == NodeState::There && !said.is_some_and(|said| said.stopping || said.impaired);
             let presence = history.nodes.entry(id.clone()).or_default();
             presence.observe(is_up, said.map(|said| said.process), now_ms, delays);
         }
@@ -262,7 +266,9 @@ impl Balancer {
     pub fn due(&self, map: &Map, known: &Inventory) -> Due {
         let planned = |scope| plan(map, &self.inventory(scope, known));
         Due {
-            primaries: !planned(Scope::Primaries).primaries.is_empty(),
+            // Copies still go to a new node, since that may be what a full disk needs.
+            primaries: !self.announced.values().any(|said| said.impaired)
+                && !planned(Scope::Primaries).primaries.is_empty(),
             copies: !self.joined(known).is_empty() && !planned(Scope::Copies).copies.is_empty(),
         }
     }

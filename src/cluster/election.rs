@@ -30,11 +30,15 @@ pub struct Vote {
     /// other copies, but lost records cannot.
     #[serde(default, with = "all_as_text", skip_serializing_if = "TableSlots::is_empty")]
     pub damaged: TableSlots,
+    /// Internal: slots that the map gives to this node, and of which it knows that it has lost records.
+    #[doc(hidden)]
+    #[serde(default, with = "all_as_text", skip_serializing_if = "TableSlots::is_empty")]
+    pub lost: TableSlots,
 }
 
 type Position = (u16, u64, u64);
 
-/// The newest record of a slot, as an election compares it: epoch and index.
+/// The newest record of a slot: its epoch or term, and its index.
 pub type Newest = (u64, u64);
 
 impl Vote {
@@ -47,15 +51,22 @@ impl Vote {
             positions: first,
             of_others: positions.into_iter().collect(),
             damaged: TableSlots::new(),
+            lost: TableSlots::new(),
         }
     }
 
+    /// With the epoch.
     pub fn newest(&self) -> BTreeMap<(TableId, Slot), Newest> {
+        let with_epoch = |(slot, (term, index))| (slot, (term >> TERM_CHANCE_BITS, index));
+        self.newest_by_term().into_iter().map(with_epoch).collect()
+    }
+
+    /// With the whole term, since a primary begins a new one in the same epoch after each restart.
+    pub(crate) fn newest_by_term(&self) -> BTreeMap<(TableId, Slot), Newest> {
         let first = self.positions.iter().map(|at| (FIRST, at));
         let others = self.of_others.iter().flat_map(|(table, of)| of.iter().map(|at| (*table, at)));
-        let newest = |(table, (slot, term, index)): (TableId, &Position)| {
-            ((table, Slot(*slot)), (*term >> TERM_CHANCE_BITS, *index))
-        };
+        let newest =
+            |(table, (slot, term, index)): (TableId, &Position)| ((table, Slot(*slot)), (*term, *index));
         first.chain(others).map(newest).collect()
     }
 
@@ -73,7 +84,8 @@ pub fn choose(
     epoch: u32,
     now_ms: u64,
 ) -> ChangedGroups {
-    let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let newest: BTreeMap<&String, _> =
+        votes.iter().map(|(node, vote)| (node, vote.newest_by_term())).collect();
     // After a power failure, recovery may have logged a participant record again in place of an acknowledged
     // record.
     let may_be_chosen = |group: &ReplicaGroup, node: &String| {
@@ -108,7 +120,8 @@ pub fn choose(
 }
 
 fn check_choice(map: &Map, asked: &TableSlots, votes: &BTreeMap<String, Vote>, chosen: &ChangedGroups) {
-    let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let newest: BTreeMap<&String, _> =
+        votes.iter().map(|(node, vote)| (node, vote.newest_by_term())).collect();
     let has_voted = |node: &String| votes.contains_key(node);
     let groups = groups_by_slot(map);
     for (name, new) in chosen {
@@ -210,11 +223,12 @@ pub fn stuck<'m>(
     map: &'m Map,
     votes: &BTreeMap<String, Vote>,
 ) -> impl Iterator<Item = (&'m ReplicaGroup, &'m SlotSet)> {
-    let is_served = move |group: &ReplicaGroup| {
+    let is_served = move |group: &ReplicaGroup, slots: &SlotSet| {
+        let is_whole = |vote: &Vote| vote.lost.get(&group.table).is_none_or(|lost| lost.is_disjoint(slots));
         group.has_majority(|voter| votes.contains_key(voter))
-            && votes.get(&group.primary).is_some_and(|vote| vote.start == group.start)
+            && votes.get(&group.primary).is_some_and(|vote| vote.start == group.start && is_whole(vote))
     };
-    map.groups().filter(move |(group, _)| !is_served(group) && !is_decided(group, votes))
+    map.groups().filter(move |(group, slots)| !is_served(group, slots) && !is_decided(group, votes))
 }
 
 /// New replica groups for the `stuck` slots. The best reachable copy becomes the only member, even though
@@ -225,7 +239,8 @@ pub fn accept_loss(
     begin_empty: bool,
     (epoch, since_ms): (u32, u64),
 ) -> ChangedGroups {
-    let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
+    let newest: BTreeMap<&String, _> =
+        votes.iter().map(|(node, vote)| (node, vote.newest_by_term())).collect();
     let open =
         set::of(stuck(map, votes).flat_map(|(group, slots)| slots.iter().map(|slot| (group.table, *slot))));
     let favourites = favourites(map, &open, votes, &newest, |_, _| true);

@@ -19,10 +19,12 @@
 //! | `entries` | the keys of the registry, and what nodes write there about themselves |
 //! | `usage`, `clients` | a node's figures and its clients, for the console |
 //! | `shared` | the functions, scripts and users that all nodes share, as the registry keeps them |
+//! | `health` | whether a node that answers can also serve |
 //! | `overview` | what a node knows about its cluster, for the console |
 //! | `stopping` | whether a node that is told to stop waits for the others |
 //! | `lease`, `member` | a primary's lease; a voter's lease grants and promises |
 //! | `election` | chooses new primaries from votes |
+//! | `restart` | when the data of nodes that have restarted counts |
 //! | `messages` | the requests and responses between nodes |
 //! | `membership` | when a replica group changes its members or its primary |
 //! | `layout` | tables whose slots all have one primary |
@@ -74,7 +76,9 @@
 //!    they have, and writes a map without the lost copies (`subcommands/elect.rs`). It also writes the first
 //!    map of a cluster whose nodes bring data from backups.
 //! 8. A node that shuts down makes other nodes the primaries of its slots, during a pause as in step 6. It
-//!    keeps running until all nodes have applied the new map.
+//!    keeps running until all nodes have applied the new map. A node that cannot serve does the same (`health.rs`).
+//! 9. A primary that restarts asks the other copies for their positions, and begins a new term in the same epoch if
+//!    none is ahead. Otherwise it asks for an election (`restart.rs`).
 //!
 //! # A table with one primary
 //!
@@ -104,7 +108,8 @@
 //!    tracks the time of leases, and it ends them through the log.
 //! 3. The first node of the URL forms the Raft group once all others have said that they have no state either
 //!    (`registry/raft/bootstrap.rs`). A member's id is stored in the file. A node that has lost the file is a
-//!    new member, because it has forgotten its vote.
+//!    new member, because it has forgotten its vote. One that has an older file must not elect a leader by it
+//!    (`registry/raft/restart.rs`).
 //! 4. The cluster leader chooses the voters (`voters.rs`), and the Raft leader changes them by joint consensus
 //!    (`registry/raft/changes.rs`). While a node has an earlier version, those of the URL ask to vote instead.
 //! 5. A node looks for the leader at the nodes that it remembers (`registry/raft/search.rs`). Its requests carry
@@ -171,6 +176,8 @@ mod deprecated;
 pub mod election;
 pub mod entries;
 pub mod first_use;
+#[doc(hidden)]
+pub mod health;
 mod invariants;
 pub mod inventory;
 pub mod layout;
@@ -186,6 +193,8 @@ pub mod plan;
 pub mod presence;
 pub mod registry;
 pub mod requests;
+#[doc(hidden)]
+pub mod restart;
 pub mod roles;
 pub mod shared;
 pub mod space;

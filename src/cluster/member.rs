@@ -49,6 +49,10 @@ pub struct Heartbeat {
     /// What the sender's clients take of `client_limits`.
     #[serde(default, skip_serializing_if = "Uses::is_empty")]
     pub uses: Uses,
+    /// Internal: the sender has started a moment ago, and has not caught up since.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_restarted: bool,
 }
 
 /// A node's disk space, in bytes.

@@ -3,6 +3,7 @@
 
 use crate::clients::Client;
 use crate::election::Vote;
+use crate::health::Health;
 use crate::map::Map;
 use crate::member::{Heartbeat, VoteRequest};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub enum ClusterRequest {
     Is(u64),
     /// Asks for the node's clients, for the console. Answered by `Clients`; earlier versions refuse it.
     Clients,
+    /// Internal: answered by `Health`; earlier versions refuse it.
+    #[doc(hidden)]
+    Health,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,4 +48,7 @@ pub enum ClusterResponse {
     /// The node's id, and what it would vote.
     Has(String, Vote),
     Clients(Vec<Client>),
+    /// Internal.
+    #[doc(hidden)]
+    Health(Health),
 }

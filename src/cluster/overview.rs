@@ -5,6 +5,7 @@
 use crate::clients::NodeClients;
 use crate::damage::Findings;
 use crate::entries::Table;
+use crate::health::Impairment;
 use crate::map::Map;
 use crate::registry::Found;
 use crate::usage::Usage;
@@ -53,6 +54,20 @@ pub struct Report {
     /// When it was told to stop, in milliseconds since 1970, if it waits for the other nodes before it does.
     pub stops_since_ms: Option<u64>,
     pub findings: Findings,
+    /// Internal: its process keeps standing still.
+    #[doc(hidden)]
+    pub stalls: bool,
+    /// Internal: for how long it has lately stood still.
+    #[doc(hidden)]
+    pub stalled_ms: u64,
+}
+
+impl Report {
+    /// Internal.
+    #[doc(hidden)]
+    pub fn impairment(&self) -> Option<Impairment> {
+        self.disk_full.then_some(Impairment::FullDisk).or(self.stalls.then_some(Impairment::Stalls))
+    }
 }
 
 /// The progress of copying slots from one primary.

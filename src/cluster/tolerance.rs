@@ -93,6 +93,22 @@ impl Tolerances {
         })
     }
 
+    /// Internal: as `of`. An impaired node still votes, but its copies cannot stand in for others.
+    #[doc(hidden)]
+    pub fn with_impaired(
+        found: &BTreeMap<String, Found>,
+        map: &Map,
+        is_up: impl Fn(&str) -> bool,
+        is_impaired: impl Fn(&str) -> bool,
+    ) -> Result<Tolerances, String> {
+        let mut all = Tolerances::of(found, map, &is_up)?;
+        let without = Tolerances::of(found, map, |id| is_up(id) && !is_impaired(id))?;
+        for (of_table, without) in all.tables.values_mut().zip(without.tables.into_values()) {
+            *of_table = of_table.least(without.at_least_zero());
+        }
+        Ok(all)
+    }
+
     /// For a node that cannot read the registry, whichever nodes it hears.
     pub fn without_quorum(self) -> Tolerances {
         let racks = self.tables.values().find_map(|table| table.racks).map(|_| -1);

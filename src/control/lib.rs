@@ -122,7 +122,9 @@
 //! - Slots change shards only when no command uses them and every log is stable (`slots/to_shard.rs`).
 //!
 //! **Cluster**
-//! - A node sends no vote before its promise is on disk (`Cluster::cast_vote`).
+//! - A node sends no vote before its promise is on disk (`cluster/votes.rs`).
+//! - A process serves no slot that an earlier one was chosen for, until other copies have confirmed its records
+//!   (`cluster/restart.rs`).
 //! - The term of a slot's records is the epoch in which its primary was chosen, and only becoming the primary
 //!   begins it (`Roles::begin_terms`).
 //! - A node replicates only from the node that its map names as the primary, whichever node answers at that

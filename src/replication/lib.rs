@@ -48,7 +48,8 @@
 //! After a failover, the old primary may have records that the new one lacks. It finds the point where the
 //! two histories diverge (`protocol/history.rs`), and saves its own records after that point. Then it
 //! *rewinds* the slot: it fetches only the keys that differ (`protocol/rewind_keys.rs`). If that is not
-//! possible, it copies the slot.
+//! possible, it copies the slot. A slot that has only missed opening records is rewound without any key
+//! (`protocol/openings.rs`).
 //!
 //! # Redis as a replica
 //!

@@ -6,14 +6,17 @@ use crate::backups;
 use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::damage::{DamagedCopies, FINDINGS, Findings};
-use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown};
+use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown, to_json};
 use crate::first_use::blocked_numbers;
+use crate::health::{Health, STARTING};
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
-use crate::registry::{Found, is_login_refused};
+use crate::messages::{ClusterRequest, ClusterResponse};
+use crate::registry::{AnyRegistry, Found, is_login_refused};
 use crate::tolerance::Tolerances;
 use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
+use dial::access::Server;
 use dial::client::Failure;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
@@ -21,13 +24,29 @@ use haypile_base::slot::set::{self, TableSlots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// Prints the status. Fails if the primary of any slot does not answer, or if copies are damaged or differ.
+/// A write waits for a slot that is changing hands, and so does the status.
+const WRITABLE_WAIT: Duration = Duration::from_secs(2);
+const WRITABLE_POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Prints the status. Fails if any slot would not take a write, or if copies are damaged or differ.
 pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
-    let (text, all_served) = status(of)?;
+    let (registry, until) = (of.open()?, Instant::now() + WRITABLE_WAIT);
+    let (text, all_served) = loop {
+        let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
+        let answers = ask_nodes(&found, of, &registry)?;
+        let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
+        if map.as_ref().is_none_or(|map| unwritable(map, &answers.health).is_empty())
+            || Instant::now() >= until
+        {
+            break status(&found, &registry, map, answers)?;
+        }
+        sleep(WRITABLE_POLL_EVERY);
+    };
     print!("{text}");
     Ok(if all_served { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -35,28 +54,75 @@ pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
 /// What is shown of a node: its address, and whether it answers.
 type Node = (String, bool);
 
-fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
-    let registry = of.open()?;
-    let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
-    let silent = silent(&found)?;
-    let entries = entries(&found)?;
-    let (mut nodes, mut locked_out) = (BTreeMap::new(), BTreeSet::new());
+/// What the nodes say themselves, by their ids.
+#[derive(Default)]
+struct Answers {
+    nodes: BTreeMap<String, Node>,
+    locked_out: BTreeSet<String>,
+    /// Earlier versions do not tell, nor does any node to a user without the right.
+    health: BTreeMap<String, Health>,
+}
+
+fn ask_nodes(
+    found: &BTreeMap<String, Found>,
+    of: &ClusterArgs,
+    registry: &AnyRegistry,
+) -> Result<Answers, String> {
+    let (silent, entries, mut all) = (silent(found)?, entries(found)?, Answers::default());
     for (id, entry) in &entries {
-        let address = &entry.address;
+        let (address, server) = (&entry.address, server_of(entry, &of.access)?);
         // A node that has lost its data directory comes back at the same address with a new id.
         let is_replaced = silent.contains_key(id)
             && entries.iter().filter(|(_, other)| other.address == *address).count() > 1;
-        let reply = server_of(entry, &of.access)?.ask_once(ANSWER_WAIT, &["PING"]);
+        let reply = server.ask_once(ANSWER_WAIT, &["PING"]);
         // The built-in registry has taken this login, so the other nodes cannot log in where it is refused.
         if !registry.nodes().is_empty()
             && matches!(&reply, Err(Failure::Refused(why)) if is_login_refused(why))
         {
-            locked_out.insert(id.as_str());
+            all.locked_out.insert(id.clone());
         }
-        nodes.insert(id.clone(), (address.clone(), !is_replaced && !matches!(reply, Err(Failure::Lost(_)))));
+        let answers = !is_replaced && !matches!(reply, Err(Failure::Lost(_)));
+        all.nodes.insert(id.clone(), (address.clone(), answers));
+        if answers && let Some(health) = health_of(&server)? {
+            all.health.insert(id.clone(), health);
+        }
     }
+    Ok(all)
+}
+
+fn health_of(server: &Server) -> Result<Option<Health>, String> {
+    match server.ask_once(ANSWER_WAIT, &["HAYPILE-CLUSTER", &to_json(&ClusterRequest::Health)]) {
+        Ok(answer) => match from_json("its answer", answer.text().as_bytes())? {
+            ClusterResponse::Health(health) => Ok(Some(health)),
+            _ => Err(format!("{server} answers something else")),
+        },
+        Err(Failure::Refused(why)) if !why.starts_with("LOADING") && !why.ends_with(STARTING) => Ok(None),
+        Err(_) => Ok(Some(Health::default())),
+    }
+}
+
+/// The slots whose primaries say that a write would fail.
+fn unwritable(map: &Map, health: &BTreeMap<String, Health>) -> TableSlots {
+    let refused = map.groups().filter_map(|(group, slots)| {
+        let writable = &health.get(&group.primary)?.writable;
+        Some(
+            slots
+                .iter()
+                .map(|slot| (group.table, *slot))
+                .filter(|(table, slot)| !set::holds(writable, *table, *slot)),
+        )
+    });
+    set::of(refused.flatten())
+}
+
+fn status(
+    found: &BTreeMap<String, Found>,
+    registry: &AnyRegistry,
+    map: Option<Map>,
+    Answers { nodes, locked_out, health }: Answers,
+) -> Result<(String, bool), String> {
+    let (silent, entries) = (silent(found)?, entries(found)?);
     let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
-    let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
     let (mut reports, mut findings) = (Vec::new(), BTreeMap::new());
     // The reports of nodes that do not answer may be out of date.
     for (id, _) in nodes.iter().filter(|(_, (_, answers))| *answers) {
@@ -70,30 +136,31 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
     let mut said = BTreeSet::new();
     reports.retain(|line| said.insert(line.clone()));
     if let Some(map) = &map {
-        reports.extend(backups::shown(&found)?);
-        let known = Inventory::read(&found)?;
+        reports.extend(backups::shown(found)?);
+        let known = Inventory::read(found)?;
         // What the cluster leader has reported is seconds old, and an earlier version overlooks votes.
         let drained = || known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id));
         reports.retain(|line| !drained().any(|id| is_about_drain(line, &known.address(id))));
         for id in known.drained_at_their_addresses() {
-            let votes = votes(&found, &registry.nodes(), id)?;
+            let votes = votes(found, &registry.nodes(), id)?;
             reports.push(describe_drained(&known.address(id), slots_needing(map, id), votes));
         }
-        reports.extend(blocked_numbers(&found, map)?);
-        reports.extend(Balancer::read(&found, &known)?.restrictions(&known));
-        reports.extend(super::config::warning(&found)?);
+        reports.extend(blocked_numbers(found, map)?);
+        reports.extend(Balancer::read(found, &known)?.restrictions(&known));
+        reports.extend(super::config::warning(found)?);
         reports.extend(table.as_ref().and_then(|table| warning(map.topology(), table, &entries)));
         for id in &locked_out {
-            reports
-                .push(format!("{} has another password than the others, and does not count", nodes[*id].0));
+            reports.push(format!("{} has another password than the others, and does not count", nodes[id].0));
         }
         let is_out = |id: &str| locked_out.contains(id) || silent.contains_key(id);
-        reports.extend(tolerances(&found, map, &nodes, is_out, !registry.nodes().is_empty())?);
+        reports.extend(tolerances(found, map, (&nodes, &health), is_out, !registry.nodes().is_empty())?);
     }
     reports.extend(ages(&nodes, &findings));
     let damaged =
         set::of(findings.values().flat_map(|of| set::each(&of.damaged).chain(set::each(&of.differing))));
-    let (mut text, all_served) = shown(&nodes, table.as_ref(), map.as_ref(), &reports, &damaged);
+    let faults =
+        Faults { unwritable: map.as_ref().map(|map| unwritable(map, &health)).unwrap_or_default(), damaged };
+    let (mut text, all_served) = shown(&nodes, table.as_ref(), map.as_ref(), &reports, &faults);
     let damage = map.map_or_else(Vec::new, |map| damage(&nodes, &findings, &map));
     if !damage.is_empty() {
         text.push_str(&format!("\n{}\n", damage.join("\n")));
@@ -105,15 +172,21 @@ fn status(of: &ClusterArgs) -> Result<(String, bool), String> {
 fn tolerances(
     found: &BTreeMap<String, Found>,
     map: &Map,
-    nodes: &BTreeMap<String, Node>,
+    (nodes, health): (&BTreeMap<String, Node>, &BTreeMap<String, Health>),
     is_out: impl Fn(&str) -> bool,
     is_built_in: bool,
 ) -> Result<Vec<String>, String> {
     let is_up = |id: &str| nodes.get(id).is_some_and(|(_, answers)| *answers) && !is_out(id);
-    let all = Tolerances::of(found, map, is_up)?;
+    let impairment = |id: &str| health.get(id)?.impairment;
+    let all = Tolerances::with_impaired(found, map, is_up, |id| impairment(id).is_some())?;
     let mut lines = Vec::from_iter(awaited_upgrades(found)?.filter(|_| is_built_in));
     for (address, _) in lossy(found)?.into_iter().filter_map(|id| nodes.get(id)) {
         lines.push(format!("{address} may have lost writes, and does not count until it has caught up"));
+    }
+    for (id, (address, _)) in nodes {
+        lines.extend(
+            impairment(id).map(|what| format!("{address} {what}, and does not count until that ends")),
+        );
     }
     match all.registry {
         Some(of) => lines.push(format!("for the registry, {of}; its voters are {}", all.voters.join(" "))),
@@ -192,13 +265,20 @@ fn damage(nodes: &BTreeMap<String, Node>, findings: &BTreeMap<&str, Findings>, m
     lines
 }
 
-/// Returns the text, and whether every slot has a primary that answers. `reports` are the nodes' own lines.
+/// The slots that are not in order, although their primaries answer.
+#[derive(Default)]
+struct Faults {
+    unwritable: TableSlots,
+    damaged: TableSlots,
+}
+
+/// Returns the text, and whether every slot takes writes. `reports` are the nodes' own lines.
 fn shown(
     nodes: &BTreeMap<String, Node>,
     table: Option<&Table>,
     map: Option<&Map>,
     reports: &[String],
-    damaged: &TableSlots,
+    faults: &Faults,
 ) -> (String, bool) {
     let mut text = format!("{:<28} {:<8} {:>10} {:>7}\n", "node", "answers", "primary of", "copies");
     let put = "a String takes everything";
@@ -245,12 +325,12 @@ fn shown(
     if !reports.is_empty() {
         writeln!(text, "\n{}", reports.join("\n")).expect(put);
     }
-    let (tables, all_served) = tables(table, map, &missing, damaged);
+    let (tables, all_served) = tables(table, map, &missing, faults);
     (text + &tables, all_served)
 }
 
 /// A line for each table, and whether all are served. The primaries of the slots in `missing` do not answer.
-fn tables(table: &Table, map: &Map, missing: &TableSlots, damaged: &TableSlots) -> (String, bool) {
+fn tables(table: &Table, map: &Map, missing: &TableSlots, faults: &Faults) -> (String, bool) {
     let (mut text, put) = (String::new(), "a String takes everything");
     let is_split = |table| layout::collector(map, table).is_some();
     let state = |table| match missing.get(&table) {
@@ -261,11 +341,12 @@ fn tables(table: &Table, map: &Map, missing: &TableSlots, damaged: &TableSlots) 
         None if is_split(table) => {
             "it is served when one node has the newest records of all slots".to_owned()
         }
-        None => match damaged.get(&table) {
-            Some(slots) => {
+        None => match (faults.unwritable.get(&table), faults.damaged.get(&table)) {
+            (Some(slots), _) => format!("the primary of {} takes no writes now", set::shown(slots)),
+            (None, Some(slots)) => {
                 format!("every slot has a primary, but copies of {} are damaged or differ", set::shown(slots))
             }
-            None => format!("all {} slots are served", map.slots_in(table)),
+            (None, None) => format!("all {} slots are served", map.slots_in(table)),
         },
         Some(missing) => format!("the primary of {} does not answer", set::shown(missing)),
     };
@@ -283,10 +364,8 @@ fn tables(table: &Table, map: &Map, missing: &TableSlots, damaged: &TableSlots) 
         writeln!(text, "table {number}, {name} ({copies} copies, {consistency}{layout}): {state}")
             .expect(put);
     }
-    (
-        text,
-        missing.is_empty() && !map.tables().any(|table| is_split(table) || map.restore_of(table).is_some()),
-    )
+    let waits = map.tables().any(|table| is_split(table) || map.restore_of(table).is_some());
+    (text, missing.is_empty() && faults.unwritable.is_empty() && !waits)
 }
 
 #[cfg(test)]
@@ -303,7 +382,7 @@ mod tests {
                 |(at, (id, _)): (usize, &(String, String))| (id.clone(), (format!("h:{at}"), answers[at]));
             names.iter().enumerate().map(node).collect::<BTreeMap<_, _>>()
         };
-        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[], &TableSlots::new());
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), Some(&map), &[], &Faults::default());
         assert!(
             all_served && text.ends_with("table 0 (3 copies, async): all 9 slots are served\n"),
             "{text}"
@@ -314,9 +393,9 @@ mod tests {
             "{text}"
         );
         let (text, all_served) =
-            shown(&nodes([true, false, true]), Some(&table), Some(&map), &[], &TableSlots::new());
+            shown(&nodes([true, false, true]), Some(&table), Some(&map), &[], &Faults::default());
         assert!(!all_served && text.ends_with(": the primary of 3-5 does not answer\n"), "{text}");
-        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), None, &[], &TableSlots::new());
+        let (text, all_served) = shown(&nodes([true; 3]), Some(&table), None, &[], &Faults::default());
         assert!(!all_served && text.ends_with("that needs 3 nodes\n"), "{text}");
     }
 }

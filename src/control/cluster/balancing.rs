@@ -1,7 +1,7 @@
 //! Connects automatic rebalancing (`haypile_cluster::balance`) to the registry. Every node announces its
 //! setting, its starts and its shutdown there, and the cluster leader takes the steps.
 
-use super::Cluster;
+use super::{Cluster, health};
 use crate::common::blocking::blocking;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Rebalance;
@@ -39,8 +39,8 @@ pub async fn announce(cluster: &Cluster, found: &All) -> Result<(), String> {
         Rebalance::Auto => None,
         setting => Some(setting == Rebalance::Yes),
     };
-    let own =
-        Announcement { rebalance, process: cluster.process, stopping: cluster.balancing.is_stopping.get() };
+    let (stopping, impaired) = (cluster.balancing.is_stopping.get(), health::impairment(cluster).is_some());
+    let own = Announcement { rebalance, process: cluster.process, stopping, impaired };
     let (key, text) = (format!("{ANNOUNCEMENTS}{}", cluster.id), to_json(&own));
     if found.get(&key).is_some_and(|there| there.value == text.as_bytes()) {
         return Ok(());

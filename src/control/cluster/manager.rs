@@ -18,6 +18,7 @@ use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup, nodes_for};
 use haypile_cluster::member::{Heartbeat, VoteRequest};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::restart::may_elect;
 use haypile_cluster::topology::Topology;
 use haypile_cluster::voters::slots_needing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -247,8 +248,16 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
     let is_yes = |reply: &ClusterResponse| matches!(reply, ClusterResponse::Heard { yes: true, .. });
     let would = would.into_iter().filter(|(_, reply)| is_yes(reply)).map(|(node, _)| node);
     let would: BTreeSet<String> = would.collect();
-    let is_enough = |(group, _): (&ReplicaGroup, _)| group.has_majority(|voter| would.contains(voter));
-    if !groups().any(is_enough) {
+    let restarted = restarted_nodes(cluster);
+    let decidable = |votes: &dyn Fn(&String) -> bool| {
+        let is_enough = |(group, _): &(&ReplicaGroup, _)| {
+            may_elect(group, votes, |voter| restarted.contains(voter) && !cluster.is_async(group.table))
+        };
+        let mut all = TableSlots::new();
+        groups().filter(is_enough).for_each(|(group, slots)| set::add(&mut all, group.table, slots));
+        set::common(&call.slots, &all)
+    };
+    if decidable(&|voter| would.contains(voter)).is_empty() {
         return Ok(false);
     }
     let slots = set::shown_all(&call.slots);
@@ -260,7 +269,7 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
             |(node, reply)| if let ClusterResponse::Voted(vote) = reply { Some((node, vote)) } else { None },
         )
         .collect();
-    let chosen = choose(map, &call.slots, &votes, epoch, now_ms());
+    let chosen = choose(map, &decidable(&|voter| votes.contains_key(voter)), &votes, epoch, now_ms());
     if chosen.is_empty() {
         return Err(format!("too few have voted for a primary of slots {slots}"));
     }
@@ -273,8 +282,15 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
     Ok(true)
 }
 
+/// The nodes whose data no other copy has confirmed yet.
+fn restarted_nodes(cluster: &Cluster) -> BTreeSet<String> {
+    let (own, member) = (cluster.heartbeat(), cluster.member.borrow());
+    let heartbeats = member.heartbeats(boot_ms()).chain([&own]);
+    heartbeats.filter(|said| said.has_restarted).map(|said| said.from.clone()).collect()
+}
+
 /// Sends a request to these nodes, and returns the responses that arrive in time.
-async fn ask_all(
+pub async fn ask_all(
     cluster: &Rc<Cluster>,
     nodes: BTreeSet<String>,
     request: ClusterRequest,
@@ -287,7 +303,7 @@ async fn ask_all(
             match answer.unwrap_or_else(|_| Err("it does not answer".into())) {
                 Ok(reply) => Some((node, reply)),
                 Err(why) => {
-                    tracing::info!(node, why, "a member does not take part in an election");
+                    tracing::info!(node, why, "a member does not answer a request");
                     None
                 }
             }

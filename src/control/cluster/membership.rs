@@ -17,6 +17,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::progress::size;
 use haypile_cluster::change::{MapRevision, next_epoch};
+use haypile_cluster::health::{Impairment, stalls_more};
 use haypile_cluster::layout::{collector, due};
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
@@ -116,9 +117,13 @@ fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let Some(map) = &stored.map else { return Vec::new() };
     let replicas = cluster.moves.changes.replicas.nodes();
     // A node with a full or failed disk accepts no records. It must leave the group, or an election hours later
-    // could choose its old data.
-    let takes =
-        |said: &&Heartbeat| said.report.as_ref().is_none_or(|of| !of.disk_full && of.failed_slots == 0);
+    // could choose its old data. One that stalls would hand back what it gets, and hold up the writes of two copies.
+    let stalled_ms = cluster.stalls.borrow().total_ms();
+    let takes = |said: &&Heartbeat| {
+        said.report.as_ref().is_none_or(|of| {
+            !of.disk_full && of.failed_slots == 0 && !(of.stalls && stalls_more(of.stalled_ms, stalled_ms))
+        })
+    };
     let (leaving, boot_ids) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
     let boot_ids: BTreeMap<&str, &str> =
         boot_ids.map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
@@ -205,7 +210,7 @@ fn is_link_of(replica: &AttachedReplica, node: &str) -> bool {
 }
 
 /// `epoch` is that of the map from which the change was derived.
-async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroups) -> Result<(), String> {
+pub async fn change_members(cluster: &Rc<Cluster>, epoch: u32, changed: ChangedGroups) -> Result<(), String> {
     if changed.values().all(|next| next.members == [&*cluster.id]) {
         return continue_alone(cluster, epoch, changed).await;
     }
@@ -359,23 +364,26 @@ fn waiting(cluster: &Cluster) -> Vec<String> {
     let (stored, replicas) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
     let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
     let member = cluster.member.borrow();
-    let is_full = |node: &String| {
-        let said = member.heartbeats(boot_ms()).find(|heartbeat| heartbeat.from == *node);
-        said.and_then(|heartbeat| heartbeat.report.as_ref()).is_some_and(|report| report.disk_full)
+    let impairment = |node: &String| {
+        member.heartbeats(boot_ms()).find(|heartbeat| heartbeat.from == *node)?.report.as_ref()?.impairment()
     };
     let mut late: BTreeMap<&String, TableSlots> = BTreeMap::new();
     for (group, slots) in own {
         let of_split = stored.map.as_ref().and_then(|map| collector(map, group.table));
         let target = of_split.or(group.heir.as_ref().filter(|target| group.has(target)));
         let target = target.filter(|target| **target != cluster.id);
-        if let Some(target) = target
-            .filter(|target| is_full(target) || !is_nearly_caught_up(&replicas, target, (group.table, slots)))
-        {
+        if let Some(target) = target.filter(|target| {
+            impairment(target).is_some() || !is_nearly_caught_up(&replicas, target, (group.table, slots))
+        }) {
             set::add(late.entry(target).or_default(), group.table, slots);
         }
     }
     let line = |(target, slots): (&String, TableSlots)| {
-        let what = if is_full(target) { "has space again: its disk is full" } else { "has caught up" };
+        let what = match impairment(target) {
+            Some(Impairment::FullDisk) => "has space again: its disk is full",
+            Some(Impairment::Stalls) => "no longer stalls",
+            None => "has caught up",
+        };
         let (slots, target) = (set::shown_all(&slots), stored.nodes.get(target).unwrap_or(target));
         format!("slots {slots} wait until {target}, their next primary, {what}")
     };

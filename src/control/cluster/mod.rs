@@ -11,15 +11,17 @@
 //! 2. `heartbeats.rs` sends the heartbeats and collects lease grants. `Cluster::renew` publishes the end of
 //!    the lease, which each core checks once in every turn. `overview.rs` measures the statistics that the
 //!    heartbeats carry.
-//! 3. On the cluster leader, `manager.rs` runs elections. A voter responds in `Cluster::cast_vote`, after it
+//! 3. On the cluster leader, `manager.rs` runs elections. A voter responds in `votes.rs`, after it
 //!    has written its promise to `cluster.json` (`state_file.rs`).
 //! 4. Also on the leader, `planning.rs` runs the planner twice a second, writes its result into the map, and
 //!    removes fulfilled placement requests. `balancing.rs` adds what the cluster moves without an operator.
 //! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
-//!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops.
+//!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops, and
+//!    `step_down.rs` for one that `health.rs` finds unable to serve.
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
+//! `restart.rs` has other copies confirm the data that a process finds at its start.
 //! `invariants.rs` checks the lease, the promises and the map against each other.
 
 mod balancing;
@@ -29,6 +31,7 @@ mod copy_rate;
 mod damage;
 pub mod failed_disk;
 mod hand_over;
+mod health;
 mod heartbeats;
 mod invariants;
 mod manager;
@@ -37,11 +40,14 @@ mod names;
 pub(crate) mod overview;
 mod planning;
 mod registry;
+mod restart;
 pub mod saved;
 mod shard_balance;
 mod shared;
 mod shutdown;
 pub(crate) mod state_file;
+mod step_down;
+mod votes;
 
 use crate::common::cores::Cores;
 use crate::primary::replica_list;
@@ -49,23 +55,21 @@ use crate::slots::moves::Moves;
 use crate::slots::roles::{NewTerms, Roles};
 use copy_rate::CopyRate;
 use haypile_base::clock::boot_ms;
-use haypile_base::config::unsynced;
 use haypile_base::error::ClientError;
 use haypile_base::meter::Uses;
 use haypile_base::resp::reply::Reply as Answer;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
-use haypile_base::sometimes;
 use haypile_base::util::exit;
 use haypile_base::util::secret::Hashed;
 use haypile_cluster::change::{Event, describe, next_epoch, write};
-use haypile_cluster::election::Vote;
 use haypile_cluster::entries::{from_json, to_json};
+use haypile_cluster::health::{STARTING, Stalls};
 use haypile_cluster::layout::RestrictedTables;
 use haypile_cluster::lease::Lease;
 use haypile_cluster::map::{AddedTable, ChangedGroups, FIRST, Map, ReplicaGroup};
-use haypile_cluster::member::{Disk, Heartbeat, Member, VoteRequest};
+use haypile_cluster::member::{Disk, Heartbeat, Member};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::placement;
 use haypile_cluster::registry::AnyRegistry;
@@ -153,6 +157,8 @@ pub struct Cluster {
     measured: Measured,
     shared: SharedState,
     balancing: balancing::Balancing,
+    restart: restart::Restart,
+    stalls: RefCell<Stalls>,
     /// Startup has determined which data this node has.
     is_ready: Cell<bool>,
 }
@@ -181,6 +187,8 @@ impl Cluster {
             boot_id: failed_disk::boot_id(boot_id, cores),
             process: fastrand::u64(..),
             member: RefCell::new(Member::new(boot_ms(), stored.promises.clone())),
+            restart: restart::Restart::new(stored.map.is_none()),
+            stalls: RefCell::default(),
             stored: RefCell::new(stored),
             file: Mutex::new(file),
             lease: RefCell::default(),
@@ -218,7 +226,7 @@ impl Cluster {
     /// Answers another node of the cluster.
     pub async fn answer(self: &Rc<Self>, request: &[u8]) -> Answer {
         let answer = match from_json("the question", request) {
-            Ok(_) if !self.is_ready.get() => Err("this node is starting".into()),
+            Ok(_) if !self.is_ready.get() => Err(STARTING.into()),
             Ok(request) => self.answer_to(request).await,
             Err(why) => Err(why),
         };
@@ -259,6 +267,7 @@ impl Cluster {
             }
             ClusterRequest::Has => ClusterResponse::Has(self.id.clone(), self.vote(|_, _| true).await),
             ClusterRequest::Clients => ClusterResponse::Clients(overview::clients::own(self).await),
+            ClusterRequest::Health => ClusterResponse::Health(health::now(self)),
             ClusterRequest::Is(process) => heard(process == self.process),
         })
     }
@@ -339,13 +348,15 @@ impl Cluster {
         let heard: BTreeSet<&str> = member.heartbeats(now_ms).map(|heartbeat| &*heartbeat.from).collect();
         let silent =
             stored.nodes.keys().filter(|id| **id != self.id && !heard.contains(&***id)).cloned().collect();
+        let for_election = set::union(&failed_disk::given_up(self), &restart::given_up(self));
         Heartbeat {
             from: self.id.clone(),
             start: self.boot_id.clone(),
             epoch: stored.map.as_ref().map_or(0, Map::epoch),
             misses,
             has_promised: !member.promises().is_empty(),
-            open: set::union(&member.given_up(&self.id), &failed_disk::given_up(self)),
+            open: set::union(&member.given_up(&self.id), &for_election),
+            has_restarted: !self.restart.has_caught_up() && self.restart.waits(),
             report: self.measured.report(),
             silent,
             disk: self.disk.get(),
@@ -354,49 +365,9 @@ impl Cluster {
         }
     }
 
-    fn may_vote(&self, call: &VoteRequest) -> Result<(), String> {
-        let own = set::common(&self.roles.assigned().own(), &call.slots);
-        if !own.is_empty() && self.lease_for(&own) > boot_ms() {
-            return Err("it is the primary".into());
-        }
-        self.member.borrow().may_vote(call, self.epoch(), boot_ms()).map_err(str::to_owned)
-    }
-
-    /// Votes: promises to accept no more records of these slots from their primary, and returns their
-    /// positions.
-    async fn cast_vote(&self, call: VoteRequest) -> Result<Vote, String> {
-        self.may_vote(&call)?;
-        let epoch = self.epoch();
-        sometimes!(VoteAfterPowerCut, self.stored.borrow().whole != self.boot_id);
-        self.member.borrow_mut().promise(call.clone());
-        self.renew();
-        self.persist().await?;
-        // Wait even if the roles look right, because a change that began before this promise may be about to
-        // replace them.
-        self.align_after_others().await?;
-        invariants::check_vote(self, &call, epoch);
-        let mut vote = self.vote(|table, slot| set::holds(&call.slots, table, slot)).await;
-        // In a map that this node lacks, a table may have become `majority`.
-        vote.lossy |= call.epoch > self.epoch() && self.stored.borrow().whole != self.boot_id;
-        Ok(vote)
-    }
-
-    /// This node's positions for the slots that `is_asked` selects.
-    async fn vote(&self, is_asked: impl Fn(TableId, Slot) -> bool) -> Vote {
-        let mut asked: BTreeMap<TableId, Vec<_>> = BTreeMap::new();
-        let (positions, failed) = (self.cores.positions().await, self.cores.failed_slots());
-        for at in positions.iter().filter(|at| is_asked(at.table, at.slot) && !failed.contains(&at.slot)) {
-            asked.entry(at.table).or_default().push((at.slot.0, at.term, at.index));
-        }
-        Vote { damaged: damage::for_vote(self), ..Vote::new(self.boot_id.clone(), self.is_lossy(), asked) }
-    }
-
-    /// Whether this node may lack records that it has acknowledged.
-    fn is_lossy(&self) -> bool {
-        let rebooted = self.stored.borrow().whole != self.boot_id;
-        // If writes do not wait for replicas, the last ones may be lost anyway.
-        let was_unsynced = || unsynced::may_have_run(&self.cores.config(), &self.stored.borrow().whole);
-        rebooted && self.cores.consensus_level() > 0 && was_unsynced() || failed_disk::has_lost_records(self)
+    /// Whether writes to a table wait for no replica.
+    fn is_async(&self, table: TableId) -> bool {
+        self.cores.published.is_async(table, self.cores.config().consensus_level)
     }
 
     async fn persist(&self) -> Result<(), String> {
@@ -493,7 +464,8 @@ impl Cluster {
         let (member, address) = (&self.member.borrow(), &self.address());
         let (id, start, dropped) = (&self.id, &self.boot_id, &stored.dropped);
         let mut next = LocalNode { id, start, address, member, peers: &peers, dropped }.roles(&now, map);
-        next.set_all(&set::common(&next.own(), &self.lapsed.borrow()), &Role::Leaving(address.clone()));
+        let unserved = set::union(&self.lapsed.borrow(), &restart::unconfirmed(self));
+        next.set_all(&set::common(&next.own(), &unserved), &Role::Leaving(address.clone()));
         failed_disk::restrict(self, &mut next);
         next
     }
@@ -582,6 +554,7 @@ impl Cluster {
         *self.taking.borrow_mut() = next.own();
         self.renew();
         let done = self.roles.begin_terms(&change, next, &terms).await;
+        self.restart.note_led(&self.roles.assigned().own());
         self.taking.borrow_mut().clear();
         self.renew();
         done
@@ -605,16 +578,16 @@ impl Cluster {
     }
 
     fn new_terms_of(&self, slots: &TableSlots) -> NewTerms {
-        let (stored, mut terms) = (self.stored.borrow(), NewTerms::new());
+        let (stored, led, mut terms) = (self.stored.borrow(), self.restart.led(), NewTerms::new());
         for (group, of) in stored.map.iter().flat_map(Map::groups) {
             let Some(slots) = slots.get(&group.table).filter(|slots| !of.is_disjoint(slots)) else {
                 continue;
             };
-            // A slot with a single copy has no election after a reboot, so its primary may have lost records
-            // of its term.
-            let anew = group.start != self.boot_id;
-            let of = of.intersection(slots).copied();
-            terms.entry((group.epoch, anew)).or_default().entry(group.table).or_default().extend(of);
+            for slot in of.intersection(slots) {
+                // Lost records of an earlier process must not share their positions with new ones.
+                let anew = !set::holds(&led, group.table, *slot);
+                terms.entry((group.epoch, anew)).or_default().entry(group.table).or_default().insert(*slot);
+            }
         }
         terms
     }
@@ -656,10 +629,11 @@ impl Cluster {
         until_ms.min().unwrap_or(0)
     }
 
-    /// Records that this node has caught up, so that it again has everything that a power failure may have
-    /// taken.
+    /// Records that this node has caught up, so that it again has everything that it may have lost before its
+    /// start.
     async fn note_caught_up(&self) -> Result<(), String> {
-        if self.stored.borrow().whole == self.boot_id || self.stored.borrow().map.is_none() {
+        let is_whole = self.stored.borrow().whole == self.boot_id;
+        if is_whole && self.restart.has_caught_up() || self.stored.borrow().map.is_none() {
             return Ok(());
         }
         // Its primaries have every record that it had acknowledged, so it is enough to have caught up with
@@ -672,8 +646,9 @@ impl Cluster {
         if is_unsettled || self.roles.lacks_links() || !links.iter().all(has_all) {
             return Ok(());
         }
+        self.restart.note_caught_up();
         self.stored.borrow_mut().whole = self.boot_id.clone();
-        self.persist().await
+        if is_whole { Ok(()) } else { self.persist().await }
     }
 }
 

@@ -5,7 +5,7 @@ pub(super) mod clients;
 mod presence;
 pub mod top;
 
-use super::{Cluster, damage};
+use super::{Cluster, damage, health};
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Fsync;
 use haypile_base::disk_budget::DiskBudget;
@@ -220,6 +220,8 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
         catches_up: links.iter().any(|(of, _)| of.link == Link::Connected && of.complete && !of.caught_up),
         stops_since_ms: cluster.cores.node.overview.stops_since_ms(),
         findings: damage::findings(cluster),
+        stalls: health::stalls(cluster),
+        stalled_ms: cluster.stalls.borrow().total_ms(),
     }
 }
 

@@ -4,8 +4,8 @@
 
 use super::manager::{self, Manager};
 use super::{
-    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, heartbeats, membership,
-    overview, shard_balance, shared,
+    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, health, heartbeats,
+    membership, overview, restart, shard_balance, shared, step_down,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -13,7 +13,7 @@ use haypile_base::paging;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
 use haypile_cluster::entries::{
-    CLUSTER, Entry, MAP, NEW_DEFAULTS, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries,
+    CLUSTER, EPOCH, Entry, MAP, NEW_DEFAULTS, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries,
     from_json, to_json,
 };
 use haypile_cluster::inventory::Inventory;
@@ -66,6 +66,11 @@ pub async fn run(cluster: Rc<Cluster>) {
     tokio::task::spawn_local(heartbeats::share_limits(cluster.clone()));
     tokio::task::spawn_local(shard_balance::run(cluster.clone()));
     tokio::task::spawn_local(failed_disk::run(cluster.clone()));
+    tokio::task::spawn_local(restart::run(cluster.clone()));
+    tokio::task::spawn_local(health::run(cluster.clone()));
+    tokio::task::spawn_local(step_down::run(cluster.clone()));
+    let cores = cluster.cores.clone();
+    tokio::task::spawn_local(async move { cores.openings.keep().await });
     let (mut changed, mut failing) = (cluster.changed.subscribe(), None::<String>);
     let (told, manager) = (BTreeSet::new(), Manager::default());
     tokio::task::spawn_local(overview::measure(cluster.clone()));
@@ -154,6 +159,9 @@ impl Poller {
             return if self.has_joined { shared::follow(&cluster, &found).await } else { Ok(()) };
         }
         is_ours(&cluster, &found)?;
+        let taken = found.get(EPOCH).map_or(Ok(0), |there| from_json("the epoch", &there.value))?;
+        // The registry may be from a backup.
+        cluster.restart.note_epoch(cluster.epoch().max(taken));
         let map = found.get(MAP).map(|map| from_json::<Map>("the map", &map.value)).transpose();
         if let Ok(Some(map)) = &map
             && cluster.is_left_out(map).await
@@ -232,6 +240,7 @@ impl Poller {
         lines.extend(self.cluster.shared.trouble());
         lines.extend(shared::refused_parameters(&self.cluster));
         lines.extend(self.cluster.missing_ports());
+        lines.extend(restart::shown(&self.cluster));
         lines.extend(self.cluster.measured.in_doubt(&self.cluster.address()));
         if !self.lapsed.is_empty() {
             let slots = set::shown_all(&self.lapsed);

@@ -2,12 +2,12 @@
 //!
 //! Slots that no replica can take over in time stay as they are.
 
-use super::membership::{await_low_lag, change_groups, is_nearly_caught_up, own_groups};
-use super::{Cluster, PEER_WAIT, balancing, damage};
-use haypile_base::clock::{boot_ms, now_ms};
-use haypile_base::slot::set::{self, SlotSet};
-use haypile_cluster::layout::collector;
-use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
+use super::membership::{await_low_lag, change_groups, own_groups};
+use super::step_down::next_groups;
+use super::{Cluster, PEER_WAIT, balancing};
+use haypile_base::clock::boot_ms;
+use haypile_base::slot::set;
+use haypile_cluster::map::ChangedGroups;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -47,9 +47,9 @@ pub async fn run(cluster: Rc<Cluster>) {
 async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
     cluster.moves.cancel();
     let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
-    let mut late = BTreeMap::new();
+    let mut late = BTreeMap::<String, String>::new();
     loop {
-        let (epoch, mut next) = (cluster.epoch(), next_groups(cluster, &late));
+        let (epoch, mut next) = (cluster.epoch(), next_groups(cluster, |_, node| !late.contains_key(node)));
         if together {
             // Leave out any target that would hold back the others.
             let known = late.len();
@@ -98,51 +98,6 @@ fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
             && !cluster.cores.status.is_silent(&peer.host, peer.port)
     });
     peers.into_keys().collect()
-}
-
-/// The new replica groups of this node's slots, by their new primary. Each group gets the member that has
-/// nearly caught up, has the least damage and leads the fewest slots. The groups of a table with the layout `single`
-/// stay together, and go to the member that leads the fewest such tables.
-fn next_groups(cluster: &Cluster, late: &BTreeMap<String, String>) -> BTreeMap<String, ChangedGroups> {
-    let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
-    let Some(map) = &stored.map else { return BTreeMap::new() };
-    let replicas = cluster.moves.changes.replicas.nodes();
-    let boot_ids: BTreeMap<&str, &str> =
-        member.heartbeats(boot_ms()).map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();
-    // By node and by whether tables are counted, or the slots of spread tables.
-    let mut leads: BTreeMap<(&str, bool), usize> = BTreeMap::new();
-    for (group, slots) in map.groups().filter(|(group, _)| !map.is_single(group.table)) {
-        *leads.entry((&group.primary, false)).or_default() += slots.len();
-    }
-    leads.extend(boot_ids.keys().map(|node| ((*node, true), map.tables_led_by(node))));
-    let (leaving, mut all) = (cluster.leaving.borrow(), BTreeMap::<String, ChangedGroups>::new());
-    let groups = own_groups(cluster, map);
-    for together in groups.chunk_by(|(a, _), (b, _)| a.table == b.table && map.is_single(a.table)) {
-        let (table, count) = (together[0].0.table, together[0].1.len());
-        let may = |node: &&&str| {
-            let has = |(group, slots): &(&ReplicaGroup, &SlotSet)| {
-                group.has(node) && is_nearly_caught_up(&replicas, node, (table, slots))
-            };
-            !late.contains_key(**node) && together.iter().all(has)
-        };
-        let (is_single, collector) = (map.is_single(table), collector(map, table).map(String::as_str));
-        // A node that is being drained would have to pass the slots on again.
-        let rank = |node: &&&str| {
-            let leads = leads.get(&(**node, is_single)).copied().unwrap_or(0);
-            let damaged: usize =
-                together.iter().map(|(_, slots)| damage::count_on(cluster, node, table, slots)).sum();
-            (Some(**node) != collector, damaged, leaving.contains(**node), leads)
-        };
-        let Some(next) = boot_ids.keys().filter(may).min_by_key(rank).copied() else { continue };
-        *leads.entry((next, is_single)).or_default() += if is_single { 1 } else { count };
-        let changed = all.entry(next.to_owned()).or_default();
-        for (group, slots) in together {
-            let (primary, start, since_ms) = (next.to_owned(), boot_ids[next].to_owned(), now_ms());
-            let next = ReplicaGroup { primary, start, since_ms, ..(*group).clone() };
-            changed.extend(slots.iter().map(|slot| ((table, *slot), next.clone())));
-        }
-    }
-    all
 }
 
 /// Waits until the other nodes have applied the new map, because they forward commands to this node until

@@ -3,6 +3,7 @@
 //! This is the only file of the crate that sends and receives messages on the lanes between threads.
 
 use super::node::NodeInfo;
+use super::openings_file::OpeningsFile;
 use super::placements::Placements;
 use super::split_records::SplitRecords;
 use haypile_base::config::Config;
@@ -74,6 +75,7 @@ pub struct Cores {
     pub status: Arc<SharedStatus>,
     pub placements: Placements,
     pub(crate) split_records: SplitRecords,
+    pub(crate) openings: OpeningsFile,
     config: RefCell<Arc<Config>>,
     lanes: RefCell<Lanes<LaneMessage>>,
     doorbells: Vec<Doorbell>,
@@ -123,6 +125,7 @@ impl Cores {
         let Common { published, stable_lsns, shared, status } = common;
         Cores {
             split_records,
+            openings: OpeningsFile::open(&node.data_dir),
             node,
             published,
             stable_lsns,

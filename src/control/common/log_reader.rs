@@ -7,7 +7,7 @@ use haypile_base::invariant;
 use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::primary::{LogCheck, LogRecord, SegmentIndex, SegmentSlot};
-use haypile_replication::protocol::rewind_keys::{DifferingKeys, Rewind};
+use haypile_replication::protocol::rewind_keys::DifferingKeys;
 use haypile_storage::binlog::segment::{Begun, SegmentHeader};
 use haypile_storage::binlog::{LogError, Lsn, Reader, RealDisk, Record, Segment, footers, segments};
 use haypile_storage::store::effects::{Origin, origin};
@@ -176,9 +176,8 @@ pub fn trace(dir: &Path, upto: Lsn, slots: &[SlotName]) -> Result<FxHashMap<Slot
 pub fn differing_keys(
     dir: &Path,
     upto: Lsn,
-    rewinds: Vec<Rewind>,
+    mut differing_keys: DifferingKeys,
 ) -> Result<FxHashMap<SlotName, Vec<Bytes>>, String> {
-    let mut differing_keys = DifferingKeys::new(rewinds);
     walk(dir, upto, |record| {
         match record {
             Some(record) => {

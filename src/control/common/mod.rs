@@ -9,6 +9,7 @@ pub(crate) mod latches;
 pub mod log_dir;
 pub(crate) mod log_reader;
 pub mod node;
+pub(crate) mod openings_file;
 pub(crate) mod peer_damage;
 pub(crate) mod placements;
 pub(crate) mod relay;

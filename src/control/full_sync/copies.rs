@@ -9,8 +9,9 @@ use haypile_base::limits::COPY_JOIN_WITHIN;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
+use haypile_replication::protocol::openings::Openings;
 use haypile_replication::protocol::position::SlotName;
-use haypile_replication::protocol::rewind_keys::Rewind;
+use haypile_replication::protocol::rewind_keys::{DifferingKeys, Rewind};
 use haypile_storage::binlog::Lsn;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
@@ -24,6 +25,7 @@ pub struct CopyWanted {
     pub slots: Vec<SlotName>,
     /// Slots for which the keys that differ suffice, if they are few. Such a copy is not shared.
     pub rewinds: Vec<Rewind>,
+    pub openings: Arc<Openings>,
     /// The replica has never had data of these slots, so the snapshot may be older than the request.
     pub are_new: bool,
 }
@@ -89,7 +91,7 @@ impl SharedCopies {
         log: PathBuf,
         log_has: impl FnOnce(Lsn) -> bool,
     ) -> io::Result<StartedCopy> {
-        let CopyWanted { slots, rewinds, are_new } = wanted;
+        let CopyWanted { slots, rewinds, openings, are_new } = wanted;
         if are_new && let Some(begun) = self.join(asking, &slots, log_has) {
             return Ok(begun);
         }
@@ -97,6 +99,8 @@ impl SharedCopies {
         let (copy, snapshot) = (SharedCopy::new(eviction), Snapshot::of(&shard_snapshot));
         let (is_own, upto) = (!rewinds.is_empty(), snapshot.upto);
         let (chunks, slots) = copy.join(snapshot.find(&slots)).expect("a new copy accepts members");
+        let own = || snapshot.positions.values().copied().collect();
+        let rewinds = is_own.then(|| DifferingKeys::new(rewinds).with_openings(openings, own()));
         reader::begin(copy.clone(), shard_snapshot, rewinds, log, true)?;
         if !is_own {
             let CopyRequester { shard, node, placed } = *asking;

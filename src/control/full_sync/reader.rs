@@ -11,7 +11,7 @@ use haypile_io::runtime::executor::release_thread;
 use haypile_io::runtime::priority::give_way;
 use haypile_replication::protocol::encode::RowsBuilder;
 use haypile_replication::protocol::position::SlotName;
-use haypile_replication::protocol::rewind_keys::Rewind;
+use haypile_replication::protocol::rewind_keys::DifferingKeys;
 use haypile_replication::protocol::wire::Rows;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::{Entry, Generation, Row, StoreError, View};
@@ -33,13 +33,13 @@ pub enum Chunk {
     Failed(String),
 }
 
-/// Starts to read the slots that the members of `shared` want. For the slots in `rewinds` it is enough to
+/// Starts to read the slots that the members of `shared` want. For the slots of `rewinds` it is enough to
 /// send the keys that differ, if they are few; there may then be only one member. Those keys are found in the
 /// shard's `log`. `may_compress` says that the chunks leave this node.
 pub fn begin(
     shared: Arc<SharedCopy<Chunk>>,
     snapshot: ReplicationSnapshot,
-    rewinds: Vec<Rewind>,
+    rewinds: Option<DifferingKeys>,
     log: PathBuf,
     may_compress: bool,
 ) -> io::Result<()> {
@@ -142,10 +142,8 @@ impl Slots<'_> {
 }
 
 /// The keys in which the slots differ. A slot is missing if they are not known.
-fn differing(log: &Path, upto: Lsn, rewinds: Vec<Rewind>) -> FxHashMap<SlotName, Vec<Bytes>> {
-    if rewinds.is_empty() {
-        return FxHashMap::default();
-    }
+fn differing(log: &Path, upto: Lsn, rewinds: Option<DifferingKeys>) -> FxHashMap<SlotName, Vec<Bytes>> {
+    let Some(rewinds) = rewinds else { return FxHashMap::default() };
     differing_keys(log, upto, rewinds).unwrap_or_else(|why| {
         tracing::warn!(why, "searching the log for a replica failed: it gets full copies of its slots");
         FxHashMap::default()

@@ -290,6 +290,7 @@ impl ReplicaLink {
         while let Some(mut message) = self.wire.next()? {
             if let Message::Subscribe(subscribe) = &message {
                 self.offer_slots(Some(subscribe.node));
+                self.machine.set_openings(self.context.cores.openings.get());
                 self.only_there = self.context.replicas.lost.kept_by(&subscribe.node, &subscribe.positions);
             }
             if let Message::Subscribe(subscribe) = &mut message
@@ -390,7 +391,8 @@ impl ReplicaLink {
             }
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
-                self.wanted.insert(shard, CopyWanted { slots, rewinds, are_new });
+                let openings = self.context.cores.openings.get();
+                self.wanted.insert(shard, CopyWanted { slots, rewinds, openings, are_new });
                 self.prepare_copy(shard);
             }
             Action::CopyMore { shard } => self.read_chunk(shard),

@@ -12,6 +12,7 @@ use haypile_base::slot::set::SlotSet;
 use haypile_base::util::locked;
 use haypile_replication::protocol::encode::Encoder;
 use haypile_replication::protocol::history::{Diverged, DroppedTail, DroppedTails};
+use haypile_replication::protocol::openings::Openings;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_replication::protocol::rewind_keys::{ChangedKeys, Rewind};
 use haypile_replication::protocol::wire::{Message, Record};
@@ -133,8 +134,9 @@ impl Dropped {
         let new = self.begin(now_ms).map_err(failed)?;
         let mut keys = ChangedKeys::of(tails.slots());
         let (records, has_changes) = write_records(&new.join(RECORDS), &mut tails, &mut keys, logs)?;
+        let mut rewinds: Vec<Rewind> = Rewind::to_later_terms(&tails).collect();
         let tails = tails.tails();
-        let rewinds = tails.iter().filter_map(|tail| rewind(tail, &mut keys)).collect();
+        rewinds.extend(tails.iter().filter_map(|tail| rewind(tail, &mut keys)));
         let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
         invariant!(saved.tails.iter().all(|tail| tail.records <= records), "each dropped record is saved");
         // Records that only begin a term lose nothing, and must raise no alarm.
@@ -216,6 +218,15 @@ impl Dropped {
 
 /// Finds the records of these slots that the primary does not have.
 pub fn find(slots: Vec<Diverged>, logs: &[Log]) -> Result<DroppedTails, String> {
+    find_with(slots, logs, &Openings::default())
+}
+
+/// As `find`, also in terms that have left the logs.
+pub(super) fn find_with(
+    slots: Vec<Diverged>,
+    logs: &[Log],
+    openings: &Openings,
+) -> Result<DroppedTails, String> {
     let mut tails = DroppedTails::new(slots);
     for log in logs {
         walk(&log.dir, log.end, |record| {
@@ -228,7 +239,7 @@ pub fn find(slots: Vec<Diverged>, logs: &[Log]) -> Result<DroppedTails, String> 
             Ok(())
         })?;
     }
-    tails.find_forks();
+    tails.find_forks_with(openings);
     Ok(tails)
 }
 

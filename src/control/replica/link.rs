@@ -380,6 +380,7 @@ impl PrimaryLink {
     fn end_batch(&mut self) {
         self.machine.hold_marks(self.is_incomplete());
         self.handle(Event::Idle);
+        self.cores.openings.add(self.machine.take_openings());
         self.sync_if_whole();
         self.save_offset();
         self.pass_batches();

@@ -16,6 +16,8 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
 use haypile_base::{invariant, sometimes};
 use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
+use haypile_replication::protocol::openings::Opening;
+use haypile_replication::protocol::position::{Position, Positions};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus, SlotCounts};
 use haypile_storage::binlog::epoch_term;
 use std::cell::RefCell;
@@ -298,7 +300,7 @@ impl Roles {
         );
         // The quorum must cover these slots before any core can acknowledge a write to them.
         self.changes.replicas.expect_to_write(next.own());
-        let map = self.cores.node.map();
+        let (map, before) = (self.cores.node.map(), self.positions_of(terms).await);
         for ((epoch, anew), slots) in terms {
             let (term, shards) =
                 (epoch_term(*epoch, fastrand::u64(..)), self.cores.shards_of(slots.values().flatten()));
@@ -313,10 +315,23 @@ impl Roles {
                 }
             }
         }
+        self.cores.openings.add(self.positions_of(terms).await.iter().filter_map(|at| {
+            let (slot, position) = ((at.table, at.slot), Position { index: at.index, term: at.term });
+            Some((slot, Opening::between(before.get(slot), position)?))
+        }));
         sometimes!(TermOpened, !terms.is_empty());
         let entered = self.enter(change, next, &TableSlots::new()).await;
         self.changes.replicas.expect_to_write(TableSlots::new());
         entered
+    }
+
+    /// Nothing but their opening records is written to these slots until the roles are in force.
+    async fn positions_of(&self, terms: &NewTerms) -> Positions {
+        if terms.is_empty() {
+            return Positions::default();
+        }
+        let is_gained = |at: &SlotPosition| terms.values().any(|slots| set::holds(slots, at.table, at.slot));
+        self.cores.positions().await.into_iter().filter(is_gained).collect()
     }
 
     /// Brings roles into force for which everything is prepared.

@@ -210,7 +210,7 @@ impl<'m> ToShard<'m> {
         let log = self.cores.node.logs[usize::from(self.from.0)].path();
         let shared = SharedCopy::new(Chunk::Failed("it was too slow".into()));
         let (mut chunks, _) = shared.join(positions.clone()).expect("a new copy accepts members");
-        let begun = reader::begin(shared, snapshot, Vec::new(), log, false);
+        let begun = reader::begin(shared, snapshot, None, log, false);
         begun.map_err(|error| format!("starting a thread for the copy: {error}"))?;
         let mut under_way = 0;
         while let Some(chunk) = chunks.next().await {

@@ -249,6 +249,16 @@ fn of_present(seen: &SeenNode, wanted: usize, epoch: u32, problems: &mut Vec<Pro
         let what = format!("The disk of node {address} is full.");
         problems.push(problem(format!("disk {id}"), State::Bad, what, FULL));
     }
+    if report.stalls {
+        let state = if wanted > 0 { State::Bad } else { State::Warning };
+        let doing = "It hands its slots to copies that do better. Check its machine for swapping, throttling and load.";
+        problems.push(problem(
+            format!("stalls {id}"),
+            state,
+            format!("Node {address} keeps stalling."),
+            doing,
+        ));
+    }
     if report.disk_failed {
         let (state, doing) = match report.failed_slots {
             0 => (State::Warning, "Its slots are on other disks now."),

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 const REGISTRY: &str = "haypile_registry_failure_tolerance";
 const TABLE: &str = "haypile_table_failure_tolerance";
+const STALLING: &str = "haypile_node_stalling";
 
 /// Whether a node was not heard for so long that others may take its place.
 pub fn is_silent(seen: &SeenNode, now_ms: u64) -> bool {
@@ -18,7 +19,11 @@ pub fn is_silent(seen: &SeenNode, now_ms: u64) -> bool {
 /// None before the cluster has begun, or if the registry cannot be understood, which the health then says.
 pub fn of(overview: &Overview, now_ms: u64) -> Option<Tolerances> {
     let is_up = |id: &str| overview.nodes.iter().any(|seen| seen.id == id && !is_silent(seen, now_ms));
-    let all = Tolerances::of(&overview.found, overview.map.as_ref()?, is_up).ok()?;
+    let is_impaired = |id: &str| {
+        let report = overview.nodes.iter().find(|seen| seen.id == id).and_then(|seen| seen.report.as_ref());
+        report.is_some_and(|report| report.impairment().is_some())
+    };
+    let all = Tolerances::with_impaired(&overview.found, overview.map.as_ref()?, is_up, is_impaired).ok()?;
     let is_lost = |why: &String| why.starts_with(NO_QUORUM) || overview.found.is_empty();
     Some(if overview.read_error.as_ref().is_some_and(is_lost) { all.without_quorum() } else { all })
 }
@@ -36,6 +41,12 @@ pub fn samples(page: &mut Page, overview: &Overview, now_ms: u64) {
     page.family(REGISTRY, Kind::Gauge, "Nodes or racks that may fail now; -1: there is no quorum.");
     for (of, count) in counts(all.registry) {
         page.sample(REGISTRY, &[("of", &of)], count);
+    }
+    // All nodes tell, since the one that stalls may miss its scrapes.
+    page.family(STALLING, Kind::Gauge, "1 while the process of a node keeps standing still.");
+    for seen in overview.nodes.iter().filter(|seen| !is_silent(seen, now_ms)) {
+        let stalls = seen.report.as_ref().is_some_and(|report| report.stalls);
+        page.sample(STALLING, &[("node", &seen.address)], u8::from(stalls));
     }
     page.family(TABLE, Kind::Gauge, "Nodes or racks that may fail now; -1: some slots have no majority.");
     for table in map.tables() {

@@ -5,6 +5,7 @@
 //! enough to know where terms end, as in Raft (section 5.3, the log matching property) and in Kafka's leader
 //! epochs (KIP-101). Does not know where records are stored.
 
+use super::openings::Openings;
 use super::position::{Position, SlotName};
 use haypile_base::invariant;
 use haypile_storage::binlog::{Lsn, Touch};
@@ -154,10 +155,17 @@ impl DroppedTails {
 
     /// Ends the first pass.
     pub fn find_forks(&mut self) {
+        self.find_forks_with(&Openings::default());
+    }
+
+    /// Internal: as `find_forks`, also in terms that have left the log.
+    #[doc(hidden)]
+    pub fn find_forks_with(&mut self, openings: &Openings) {
         for slot in self.0.values_mut() {
             if slot.own == History::default() {
                 slot.own = History::of_position(slot.diverged.has);
             }
+            openings.extend(slot.diverged.slot, &mut slot.own);
             slot.fork = Fork::find(&slot.own, &slot.diverged.primarys);
             let has = |history: &History, at: Position| {
                 at.index == 0 || history.end(at.term).is_some_and(|end| at.index <= end.index)
@@ -168,6 +176,15 @@ impl DroppedTails {
                 slot.fork
             );
         }
+    }
+
+    /// After the first pass: the slots that have all records of a term, and only lack later terms. They drop nothing.
+    pub(super) fn at_end_of_term(&self) -> impl Iterator<Item = (SlotName, Position)> + '_ {
+        let is_at_end = |slot: &&Slot| {
+            let Diverged { has, primarys, .. } = &slot.diverged;
+            slot.fork.at == Some(*has) && primarys.ends.iter().rev().skip(1).any(|end| end == has)
+        };
+        self.0.values().filter(is_at_end).map(|slot| (slot.diverged.slot, slot.diverged.has))
     }
 
     /// After the first pass: the number of slots whose records the primary never had, as far as the logs tell.
@@ -223,7 +240,11 @@ impl DroppedTails {
         let tail = |slot: &Slot| {
             let Slot { diverged: Diverged { slot: name, has, .. }, own, first_held, fork, records, .. } =
                 slot;
-            let reached = |at: Position| own.whole || first_held.is_some_and(|first| first <= at.index);
+            // A copy has its own position in it, but no record that could be saved.
+            let is_next = |first, at: Position| slot.since == Lsn::ZERO && first == at.index + 1;
+            let reached = |at: Position| {
+                own.whole || first_held.is_some_and(|first| first <= at.index || is_next(first, at))
+            };
             let is_still_held = |at: Position| {
                 slot.first_reread == *first_held
                     || slot.first_reread.is_some_and(|first| first <= at.index + 1)
@@ -343,6 +364,14 @@ mod tests {
         let (dropped, tails) = tail(primarys, &[]);
         assert_eq!(dropped, []);
         assert!(tails[0].incomplete && tails[0].records == 0);
+    }
+
+    #[test]
+    fn a_tail_is_complete_if_the_log_begins_right_behind_the_fork() {
+        let (dropped, tails) = tail(history(false, &[(1, 40), (3, 90)]), &[(1, 41, true, false)]);
+        assert_eq!((dropped, tails[0].fork.at, tails[0].incomplete), (vec![(1, 41)], Some(at(1, 40)), false));
+        let (_, tails) = tail(history(false, &[(1, 40), (3, 90)]), &[(1, 41, false, true)]);
+        assert!(tails[0].incomplete, "it was copied, so its keys are not known");
     }
 
     #[test]

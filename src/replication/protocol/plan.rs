@@ -7,11 +7,13 @@
 
 use super::diverged::DivergedSlot;
 use super::log_contents::{SegmentIndex, SegmentSlot};
+use super::openings::Openings;
 use super::position::{Position, SlotName};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{Origin, origin};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 /// What a slot of the replica needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,7 @@ pub(super) fn plan_slot(
     own: Position,
     (log, upto): (&[SegmentIndex], Lsn),
     earliest: Lsn,
+    openings: &Openings,
 ) -> Plan {
     let Some(has) = has else { return Plan::Copy };
     if has.is_same(own) {
@@ -55,7 +58,10 @@ pub(super) fn plan_slot(
     let Some((at, held)) = at.and_then(|at| Some((at, held(&log[at])?))) else {
         // The log begins behind the replica's position. If it begins with the very next record, that record
         // can confirm the position.
-        let next = |held: SegmentSlot| held.first_index == has.index + 1 && held.last_term == has.term;
+        let has_ended = openings.has_end_of(slot, has.term);
+        let next = |held: SegmentSlot| {
+            held.first_index == has.index + 1 && (held.last_term == has.term || has_ended)
+        };
         let first = log.iter().rfind(|segment| held(segment).is_some_and(next));
         return first.map_or(Plan::Copy, |segment| Plan::Records { lsn: segment.first, proven: false });
     };
@@ -94,12 +100,13 @@ pub(super) struct CatchUp {
     upto: Lsn,
     /// A record has shown that its slot has diverged.
     pub has_diverged: bool,
+    openings: Arc<Openings>,
 }
 
 impl CatchUp {
     /// `upto`: the end of the log when the slots were planned.
-    pub fn new(upto: Lsn) -> CatchUp {
-        CatchUp { slots: FxHashMap::default(), others: upto, upto, has_diverged: false }
+    pub fn new(upto: Lsn, openings: Arc<Openings>) -> CatchUp {
+        CatchUp { slots: FxHashMap::default(), others: upto, upto, has_diverged: false, openings }
     }
 
     /// The replica's slot is at position `has` and lacks the records from LSN `from` on.
@@ -124,7 +131,7 @@ impl CatchUp {
         touches.retain(|touch| {
             let slot = (touch.table, touch.slot);
             let expects = self.slots.entry(slot).or_insert(Expects::Behind(self.others));
-            let wants = expects.wants(lsn, touch, copied);
+            let wants = expects.wants(lsn, touch, copied, &self.openings);
             self.has_diverged |= matches!(expects, Expects::Diverged(_));
             wants
         });
@@ -176,7 +183,7 @@ impl LogCheck {
         let copied = origin(body) == Some(Origin::COPY);
         for touch in touches {
             if let Some(expects) = self.catch_up.slots.get_mut(&(touch.table, touch.slot)) {
-                expects.wants(lsn, touch, copied);
+                expects.wants(lsn, touch, copied, &self.catch_up.openings);
             }
         }
     }
@@ -187,7 +194,7 @@ impl LogCheck {
 }
 
 impl Expects {
-    fn wants(&mut self, lsn: Lsn, touch: &Touch, copied: bool) -> bool {
+    fn wants(&mut self, lsn: Lsn, touch: &Touch, copied: bool, openings: &Openings) -> bool {
         *self = match *self {
             Expects::Behind(upto) if lsn <= upto => return false,
             Expects::First { from, .. } if lsn < from => return false,
@@ -199,11 +206,7 @@ impl Expects {
             Expects::First { has, proven, term, .. } => {
                 let continues = match term {
                     Some(term) => term == has.term,
-                    // Only one node writes the records of a term, so its next record continues its previous
-                    // one.
-                    None => {
-                        proven || (touch.index == has.index + 1 && (has.index == 0 || touch.term == has.term))
-                    }
+                    None => proven || has.index == 0 && touch.index == 1 || openings.previous(touch) == has,
                 };
                 if continues { Expects::All } else { Expects::Diverged(None) }
             }
@@ -215,6 +218,7 @@ impl Expects {
 
 #[cfg(test)]
 mod tests {
+    use super::super::openings::tests::{SLOT, at, openings, touch};
     use super::*;
     use haypile_base::slot::{Slot, TableId};
 
@@ -225,9 +229,32 @@ mod tests {
         let log = [SegmentIndex { first: Lsn(11), slots: [(slot, held)].into_iter().collect() }];
         let plan = |earliest| {
             let own = Position { index: 50, term: 7 };
-            plan_slot(slot, Some(Position::default()), own, (&log, Lsn(99)), Lsn(earliest))
+            plan_slot(
+                slot,
+                Some(Position::default()),
+                own,
+                (&log, Lsn(99)),
+                Lsn(earliest),
+                &Openings::default(),
+            )
         };
         assert_eq!(plan(11), Plan::Records { lsn: Lsn(11), proven: false });
         assert_eq!(plan(12), Plan::Copy);
+    }
+
+    #[test]
+    fn a_log_that_begins_with_an_opening_record_continues_only_the_previous_position() {
+        let continues = |has: Position, openings: Openings| {
+            let held = SegmentSlot { first_index: 41, last_index: 41, last_term: at(3, 41).term };
+            let log = [SegmentIndex { first: Lsn(11), slots: [(SLOT, held)].into_iter().collect() }];
+            let plan = plan_slot(SLOT, Some(has), at(3, 41), (&log, Lsn(11)), Lsn::ZERO, &openings);
+            let Plan::Records { lsn, proven } = plan else { return false };
+            let mut catch_up = CatchUp::new(Lsn(11), Arc::new(openings));
+            catch_up.continues(SLOT, has, lsn, proven);
+            catch_up.keep_lacking(lsn, &mut SmallVec::from_slice(&[touch(at(3, 41))]), false);
+            catch_up.passed(lsn).is_ok()
+        };
+        assert!(continues(at(1, 40), openings()));
+        assert!(!continues(at(1, 40), Openings::default()) && !continues(at(2, 40), openings()));
     }
 }

@@ -6,6 +6,7 @@
 use super::diverged::DivergedSlots;
 use super::handshake::Subscriber;
 use super::history::History;
+use super::openings::Openings;
 use super::position::{Position, SlotName};
 use super::rewind_keys::Rewind;
 use super::stream::{OutgoingCopy, Phase, Stream};
@@ -188,6 +189,7 @@ pub struct Primary {
     rewinds: FxHashMap<SlotName, Rewind>,
     /// By slot, the index of the last record that the log has without the rest of its command.
     split_records: Arc<BTreeMap<SlotName, u64>>,
+    openings: Arc<Openings>,
     /// The replica has asked for copies in place of records that it has.
     replaces_slots: bool,
     /// By shard.
@@ -227,6 +229,7 @@ impl Primary {
             claims: FxHashMap::default(),
             rewinds: FxHashMap::default(),
             split_records: Arc::default(),
+            openings: Arc::default(),
             streams: settings.own.placement.shards().map(stream).collect(),
             plans: BTreeMap::new(),
             replaces_slots: false,
@@ -254,6 +257,12 @@ impl Primary {
     /// A replica that lacks the record with one of these indexes copies that slot, or it would get a command in part.
     pub fn with_split_records(self, split_records: Arc<BTreeMap<SlotName, u64>>) -> Primary {
         Primary { split_records, ..self }
+    }
+
+    /// Internal: must be called before the replica subscribes, once the offered slots have their opening records.
+    #[doc(hidden)]
+    pub fn set_openings(&mut self, openings: Arc<Openings>) {
+        self.openings = openings;
     }
 
     /// Replaces the time in `Settings`.
@@ -587,7 +596,8 @@ impl Primary {
             return;
         }
         actions.extend(self.diverged.take_untraced().map(|(shard, slots)| Action::Trace { shard, slots }));
-        if let Some(slots) = self.diverged.take_histories() {
+        if let Some(mut slots) = self.diverged.take_histories() {
+            slots.iter_mut().for_each(|(slot, history)| self.openings.extend(*slot, history));
             actions.push(Action::Send(Message::Forget { slots }));
             let why = "it must copy slots: this node has other records of them, or one too long to be sent";
             self.close(why.into(), actions);

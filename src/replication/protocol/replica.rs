@@ -6,6 +6,7 @@
 
 use super::history::{Diverged, History};
 use super::incoming::{Durability, IncomingStream, Rewound};
+use super::openings::Opening;
 use super::position::{Position, Positions, SlotName, slot_position};
 use super::rewind_keys::Rewind;
 use super::status::Link;
@@ -161,6 +162,8 @@ pub struct Replica {
     to_save: BTreeMap<SlotName, History>,
     /// The slots in `lost` for which the keys that differ suffice.
     rewinds: BTreeMap<SlotName, Rewind>,
+    /// The opening records that have arrived since `take_openings`.
+    openings: Vec<(SlotName, Opening)>,
     streams: Vec<IncomingStream>,
     /// `marks` are the marks not yet reached, oldest first. `reached` counts those that were, and `offset` is
     /// the last of them, as the number of records in all streams.
@@ -205,6 +208,7 @@ impl Replica {
             lost: FxHashSet::default(),
             to_save: BTreeMap::new(),
             rewinds: BTreeMap::new(),
+            openings: Vec::new(),
             streams: Vec::new(),
             marks: VecDeque::new(),
             reached: 0,
@@ -354,6 +358,12 @@ impl Replica {
 
     pub fn positions(&self) -> impl Iterator<Item = SlotPosition> + '_ {
         self.positions.iter()
+    }
+
+    /// Internal: this node needs them if it becomes the primary.
+    #[doc(hidden)]
+    pub fn take_openings(&mut self) -> Vec<(SlotName, Opening)> {
+        std::mem::take(&mut self.openings)
     }
 
     pub fn link(&self) -> Link {

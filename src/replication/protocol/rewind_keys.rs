@@ -4,7 +4,9 @@
 //! The search gives up if there are too many. It does not know where records are stored, or the values of
 //! keys.
 
-use super::position::{Position, SlotName};
+use super::history::DroppedTails;
+use super::openings::{Openings, is_opening};
+use super::position::{Position, Positions, SlotName};
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{REWIND_KEYS_MAX, REWIND_NAMES_MAX_BYTES};
@@ -13,6 +15,7 @@ use haypile_storage::store::NAME_MAX_BYTES;
 use haypile_storage::store::effects::{BodyReader, Operation};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A slot that a replica can bring to the primary's state by replacing only the keys that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +25,14 @@ pub struct Rewind {
     pub fork: Position,
     /// The keys that the replica has changed after the fork, ascending.
     pub keys: Vec<Bytes>,
+}
+
+impl Rewind {
+    /// Internal: for the slots that have only missed changes of their primary. Their data may be the primary's already.
+    #[doc(hidden)]
+    pub fn to_later_terms(tails: &DroppedTails) -> impl Iterator<Item = Rewind> + '_ {
+        tails.at_end_of_term().map(|(slot, fork)| Rewind { slot, fork, keys: Vec::new() })
+    }
 }
 
 /// The keys that records have changed, by slot. None if there are too many, or if the whole slot was changed.
@@ -45,7 +56,7 @@ impl ChangedKeys {
     /// Adds the keys that a record has changed in the slots of these touches.
     pub fn note(&mut self, touches: &[Touch], body: &Bytes) {
         let counts = |touch: &Touch| matches!(self.slots.get(&(touch.table, touch.slot)), Some(Some(_)));
-        if !touches.iter().any(counts) {
+        if is_opening(body) || !touches.iter().any(counts) {
             return;
         }
         let operations = BodyReader::new(body.clone()).and_then(Iterator::collect::<Result<Vec<_>, _>>);
@@ -103,6 +114,9 @@ pub struct DifferingKeys {
     /// The fork, and whether it has been passed.
     forks: FxHashMap<SlotName, (Position, bool)>,
     keys: ChangedKeys,
+    openings: Arc<Openings>,
+    /// This node's positions at the end of the log.
+    own: Positions,
 }
 
 impl DifferingKeys {
@@ -116,7 +130,13 @@ impl DifferingKeys {
                 _ => keys.add(*slot, name),
             });
         }
-        DifferingKeys { forks, keys }
+        DifferingKeys { forks, keys, openings: Arc::default(), own: Positions::default() }
+    }
+
+    /// Internal: lets it find forks that have left the log. `own`: this node's positions after the last record.
+    #[doc(hidden)]
+    pub fn with_openings(self, openings: Arc<Openings>, own: Positions) -> DifferingKeys {
+        DifferingKeys { openings, own, ..self }
     }
 
     /// The next record of the log. `copied`: the record says that slots were copied from another node.
@@ -127,6 +147,8 @@ impl DifferingKeys {
             let Some((fork, seen)) = self.forks.get_mut(&slot) else { continue };
             // If the slot was empty at the fork, all of its records are behind it.
             *seen |= fork.index == 0 && touch.index == 1;
+            *seen =
+                *seen || !copied && self.openings.has_same_data(slot, *fork, self.openings.previous(touch));
             if (touch.index, touch.term) == (fork.index, fork.term) {
                 *seen = true;
             } else if *seen && copied {
@@ -149,8 +171,10 @@ impl DifferingKeys {
 
     /// The differing keys, by slot. A slot is missing if they are not known.
     pub fn find(mut self) -> FxHashMap<SlotName, Vec<Bytes>> {
-        let seen = self.forks.iter().filter(|(_, (_, seen))| *seen).map(|(slot, _)| *slot);
-        let slots: Vec<SlotName> = seen.collect();
+        let is_known = |(slot, (fork, seen)): &(&SlotName, &(Position, bool))| {
+            *seen || fork.index > 0 && self.openings.has_same_data(**slot, *fork, self.own.get(**slot))
+        };
+        let slots: Vec<SlotName> = self.forks.iter().filter(is_known).map(|(slot, _)| *slot).collect();
         slots.into_iter().filter_map(|slot| Some((slot, self.keys.take(slot)?))).collect()
     }
 }

@@ -57,12 +57,12 @@ impl PrimaryLink {
         let KnownPrimary { named, first, has_written } = self.known_primary;
         let may_replace = named && has_written && first == self.machine.primary();
         let force = if self.slots.is_some() { "SLOTSSLAVEOF" } else { "REPLICAOF" };
-        let dropped = self.dropped.clone();
+        let (dropped, openings) = (self.dropped.clone(), cores.openings.get());
         self.spawn(async move {
             let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
             let must_know = !may_replace && cores.has_keys(tables).await;
             let save = move || {
-                let tails = dropped::find(slots, &logs)?;
+                let tails = dropped::find_with(slots, &logs, &openings)?;
                 if must_know && 2 * tails.unrelated_slots() > here {
                     let why = format!(
                         "the primary never had the data that is here, as if it had lost its own: {force} with `force` drops it here too"

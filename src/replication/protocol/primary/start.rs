@@ -127,7 +127,7 @@ impl Primary {
         let begins_now = self.settings.peer == Subscriber::Capture(CaptureMode::PositionsOfAll);
         let unnamed = (!begins_now).then(Position::default);
         let mut shard_plan = ShardPlan {
-            catch_up: CatchUp::new(state_upto),
+            catch_up: CatchUp::new(state_upto, self.openings.clone()),
             from: state_upto.next(),
             copies: Vec::new(),
             are_new: true,
@@ -140,7 +140,7 @@ impl Primary {
             let split = self.split_records.get(&slot).filter(|index| **index <= own.get(slot).index);
             let plan = match has.zip(split) {
                 Some((has, split)) if keeps_data && has.index < *split => Plan::Copy,
-                _ => plan::plan_slot(slot, has, own.get(slot), (log, upto), earliest),
+                _ => plan::plan_slot(slot, has, own.get(slot), (log, upto), earliest, &self.openings),
             };
             match plan {
                 Plan::UpToDate => shard_plan.continued += 1,

@@ -4,6 +4,7 @@
 
 use super::{Action, Phase, Replica};
 use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
+use crate::protocol::openings::{Opening, is_opening};
 use crate::protocol::position::{Position, SlotName};
 use crate::protocol::split::{self, SplitError};
 use crate::protocol::wire::{INCOMPLETE, Message, Record};
@@ -133,6 +134,12 @@ impl Replica {
         }
         self.remove_known_touches(&mut record)?;
         let touches = record.touches.clone();
+        if is_opening(&record.body) {
+            self.openings.extend(touches.iter().filter_map(|&Touch { table, slot, index, term }| {
+                let opening = Opening::between(self.positions.get((table, slot)), Position { index, term })?;
+                Some(((table, slot), opening))
+            }));
+        }
         let split = split::split(record, &self.settings.own.placement).map_err(|unfit| match unfit {
             SplitError::Body(error) => format!("record {} of stream {}: {error}", lsn.0, stream.0),
             SplitError::Copy(slots) => {
