@@ -1,6 +1,7 @@
 //! Nodes that form a cluster, with a registry in files, in etcd or of their own.
 
 mod addresses;
+mod aged;
 mod applications;
 mod audit;
 mod backups;
@@ -14,6 +15,7 @@ mod cluster_registry;
 mod configuration;
 mod console;
 mod cores;
+mod crowded;
 mod damage;
 mod databases;
 mod differing;
@@ -22,6 +24,7 @@ mod distributed_faults;
 mod drain;
 mod failed_disk;
 mod first_commands;
+mod impaired;
 mod key_search;
 mod kubernetes;
 mod layout;
@@ -35,6 +38,7 @@ mod panics;
 mod promises;
 mod shared_state;
 mod single_redis;
+mod stale;
 mod table_bounds;
 mod table_copies;
 mod table_slots;

@@ -1,0 +1,171 @@
+//! Nodes that answer, and cannot serve: their disks are full, they stall, or they have no majority.
+//!
+//! Looks for: slots that stay with such a node, or are passed around; a status that calls them served; waits that add up.
+
+use super::balance::is_balanced;
+use haypile_tests::args;
+use haypile_tests::disks::{SmallDisk, Writers, assert_kept};
+use haypile_tests::filling::{each, fill, noise};
+use haypile_tests::harness::{Options, Server};
+use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::{admin_page, eventually, metrics, take_writes};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+const REBALANCING: [&str; 4] = ["--cluster-rebalance", "yes", "--cluster-rebalance-return-seconds", "1"];
+
+/// Moves the directories of the first nodes to small disks.
+fn on_disks(arguments: &[&str], disks: &[SmallDisk]) -> Cluster {
+    let options = Options::shards(1).with(&["--binlog-segment-bytes", "1MiB"]).with(arguments);
+    let mut nodes: Vec<Server> = (0..3).map(|_| Server::prepare(options.clone())).collect();
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let url = format!("haypile://{}/shop", addresses.join(","));
+    for (node, disk) in nodes.iter().zip(disks) {
+        std::os::unix::fs::symlink(disk.data(), node.data_dir()).unwrap();
+    }
+    for node in &mut nodes {
+        node.options = options.clone().with(&["--cluster", &url]);
+        node.restart();
+    }
+    let cluster = Cluster { nodes, url };
+    cluster.await_served();
+    cluster
+}
+
+/// A node notices a full disk when it needs more space.
+fn write_until_full(cluster: &Cluster, node: usize) {
+    eventually("the disk is full", || {
+        let sets: Vec<_> =
+            (0..30).map(|key| args!["SET", format!("filler{key}"), noise(key, 30_000)]).collect();
+        let mut client = cluster.nodes[2].client();
+        // Writes may be refused, or their client disconnected.
+        sets.iter().take_while(|set| client.call(set).is_ok()).for_each(drop);
+        metrics(&cluster.nodes[node])
+            .lines()
+            .any(|line| line.starts_with("haypile_disk_full") && line.ends_with(" 1"))
+    });
+}
+
+#[test]
+fn a_primary_with_a_full_disk_hands_over_until_it_has_room() {
+    let Some(disk) = SmallDisk::mount(400, 1) else { return };
+    let arguments = [&REBALANCING[..], &["--cluster-consistency", "majority"]].concat();
+    let cluster = on_disks(&arguments, std::slice::from_ref(&disk));
+    let writers = Writers::start(&[cluster.nodes[1].address()], "w", true);
+    writers.await_more(100);
+    disk.fill();
+    write_until_full(&cluster, 0);
+    let began = Instant::now();
+    eventually("it has handed over", || cluster.primary_slots(0).is_empty());
+    println!("it has handed over after {:.1?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(15));
+    fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    let (status, address) = (cluster.must("status"), cluster.nodes[0].address());
+    assert!(status.contains(&format!("{address} has a full disk")), "{status}");
+    assert!(status.contains("for table 0, no node may fail"), "{status}");
+    assert!(
+        admin_page(&cluster.nodes[1], "/api/now").contains(&format!("The disk of node {address} is full."))
+    );
+    disk.make_room();
+    eventually("it has its share again", || is_balanced(&cluster.tool("status").0, 3));
+    assert_kept(&cluster.nodes[0], &writers.stop());
+}
+
+#[test]
+fn slots_that_refuse_writes_are_not_called_served() {
+    let Some(disk) = SmallDisk::mount(400, 1) else { return };
+    let cluster = on_disks(&["--cluster-copies", "1"], std::slice::from_ref(&disk));
+    fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    disk.fill();
+    write_until_full(&cluster, 0);
+    let (status, is_served) = cluster.tool("status");
+    assert!(!is_served && status.contains(" takes no writes now"), "{status}");
+    let deleted = each(&mut cluster.nodes[1].client(), 0..300, |key| args!["DEL", format!("key{key}")]);
+    assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+}
+
+/// Has these nodes stand still for two seconds at a time while `work` runs.
+fn stalling<T>(nodes: &[Server], work: impl FnOnce() -> T) -> T {
+    struct Ends<'a>(&'a AtomicBool);
+    impl Drop for Ends<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Relaxed);
+        }
+    }
+    let ends = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !ends.load(Relaxed) {
+                nodes.iter().for_each(|node| node.signal("STOP"));
+                sleep(Duration::from_millis(2_000));
+                nodes.iter().for_each(|node| node.signal("CONT"));
+                sleep(Duration::from_millis(200));
+            }
+        });
+        let _ends = Ends(&ends);
+        work()
+    })
+}
+
+#[test]
+fn a_primary_that_keeps_stalling_hands_over_and_loses_no_write() {
+    let cluster = Cluster::three(&REBALANCING);
+    let writers = Writers::start(&[cluster.nodes[1].address(), cluster.nodes[2].address()], "w", false);
+    let address = cluster.nodes[0].address();
+    stalling(&cluster.nodes[..1], || {
+        let began = Instant::now();
+        eventually("it has handed over", || {
+            cluster.nodes[0].log_tail().contains("keeps stalling: other nodes")
+        });
+        println!("it has handed over after {:.1?}", began.elapsed());
+        eventually("all name it", || {
+            cluster.tool("status").0.contains(&format!("{address} keeps stalling"))
+                && admin_page(&cluster.nodes[1], "/api/now")
+                    .contains(&format!("Node {address} keeps stalling."))
+                && metrics(&cluster.nodes[2])
+                    .contains(&format!("haypile_node_stalling{{node=\"{address}\"}} 1"))
+        });
+        writers.await_more(1_000);
+        assert!(cluster.primary_slots(0).is_empty(), "the rebalancing gives it none");
+    });
+    eventually("it has its share again", || is_balanced(&cluster.tool("status").0, 3));
+    assert_kept(&cluster.nodes[0], &writers.stop());
+}
+
+#[test]
+fn nodes_that_stall_alike_keep_their_slots() {
+    let cluster = Cluster::three(&[]);
+    stalling(&cluster.nodes, || {
+        eventually("all have noticed", || {
+            metrics(&cluster.nodes[0])
+                .lines()
+                .filter(|of| of.starts_with("haypile_node_stalling") && of.ends_with(" 1"))
+                .count()
+                == 3
+        });
+    });
+    take_writes(&cluster.nodes);
+    assert!(cluster.nodes.iter().all(|node| !node.log_tail_of(1 << 20).contains("other nodes have taken")));
+}
+
+#[test]
+fn without_a_majority_a_pipeline_waits_about_as_long_as_one_command() {
+    // A node that is suspended is given ten seconds to answer.
+    for (signal, wait_s) in [("KILL", 12), ("STOP", 25)] {
+        let cluster = Cluster::three(&[]);
+        cluster.nodes[1..].iter().for_each(|node| node.signal(signal));
+        eventually("its lease has ended", || {
+            admin_page(&cluster.nodes[0], "/api/now").contains("does not serve")
+        });
+        let command = |n: usize| match n % 10 {
+            9 => args!["MSET", "a", "v", "b", "v", "c", "v", "d", "v"],
+            _ => args!["SET", format!("key{n}"), "v"],
+        };
+        let began = Instant::now();
+        let replies = each(&mut cluster.nodes[0].client(), 0..40, command);
+        println!("after {signal}, a pipeline of 40 fails in {:.1?}", began.elapsed());
+        assert!(replies.iter().all(|reply| !reply.error_text().is_empty()), "{replies:?}");
+        assert!(began.elapsed() < Duration::from_secs(wait_s), "{:?} after {signal}", began.elapsed());
+    }
+}
