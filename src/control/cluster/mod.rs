@@ -254,18 +254,20 @@ impl Cluster {
             ClusterRequest::Would(call) => {
                 // Its vote counts only together with all others, and a failed election stops the slots for a while.
                 let is_in_vain = failed_disk::has_lost_records(self) && !self.heartbeat().silent.is_empty();
-                heard(!is_in_vain && self.may_vote(&call).is_ok())
+                heard(!is_in_vain && votes::may_vote(self, &call).is_ok())
             }
             ClusterRequest::Vote(call) => {
                 let own = self.clone();
-                ClusterResponse::Voted(to_its_end(async move { own.cast_vote(call).await }).await?)
+                ClusterResponse::Voted(to_its_end(async move { votes::cast(&own, call).await }).await?)
             }
             ClusterRequest::Map => ClusterResponse::Map(self.stored.borrow().map.clone()),
             ClusterRequest::Sync => {
                 self.cores.sync_logs().await;
                 heard(true)
             }
-            ClusterRequest::Has => ClusterResponse::Has(self.id.clone(), self.vote(|_, _| true).await),
+            ClusterRequest::Has => {
+                ClusterResponse::Has(self.id.clone(), votes::positions(self, |_, _| true).await)
+            }
             ClusterRequest::Clients => ClusterResponse::Clients(overview::clients::own(self).await),
             ClusterRequest::Health => ClusterResponse::Health(health::now(self)),
             ClusterRequest::Is(process) => heard(process == self.process),
@@ -419,7 +421,7 @@ impl Cluster {
     async fn is_left_out(&self, map: &Map) -> bool {
         let is_new = self.stored.borrow().map.is_none();
         let is_named = || map.groups().any(|(group, _)| group.copies().any(|node| *node == self.id));
-        is_new && !is_named() && self.vote(|_, _| true).await.has_data()
+        is_new && !is_named() && votes::positions(self, |_, _| true).await.has_data()
     }
 
     fn adopt_map(&self, map: Map) {

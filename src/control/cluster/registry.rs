@@ -5,7 +5,7 @@
 use super::manager::{self, Manager};
 use super::{
     Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, health, heartbeats,
-    membership, overview, restart, shard_balance, shared, step_down,
+    membership, overview, restart, shard_balance, shared, step_down, votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -285,7 +285,7 @@ impl Poller {
             pages: paging::with_conditions(|of| of.is_willing()),
             topology,
         };
-        let own = voters::entry_text(own, cluster.registry.raft_id(), cluster.is_lossy());
+        let own = voters::entry_text(own, cluster.registry.raft_id(), votes::is_lossy(cluster));
         let key = format!("{NODES}{}", cluster.id);
         if found.get(&key).is_none_or(|there| there.value != own.as_bytes()) {
             // If two copies of a data directory were started at once, neither saw the other when it joined.

@@ -165,7 +165,7 @@ impl DroppedTails {
             if slot.own == History::default() {
                 slot.own = History::of_position(slot.diverged.has);
             }
-            openings.extend(slot.diverged.slot, &mut slot.own);
+            openings.extend(slot.diverged.slot, &mut slot.own.ends);
             slot.fork = Fork::find(&slot.own, &slot.diverged.primarys);
             let has = |history: &History, at: Position| {
                 at.index == 0 || history.end(at.term).is_some_and(|end| at.index <= end.index)

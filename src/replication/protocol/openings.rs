@@ -5,7 +5,6 @@
 //! position has the same data. This is Raft's previous term, kept beside the log. Only one node begins a term, so an
 //! entry is true on every node and for ever, and one that is missing only costs a copy.
 
-use super::history::History;
 use super::position::{Position, SlotName};
 use haypile_base::limits::OPENINGS_PER_SLOT_MAX;
 use haypile_storage::binlog::Touch;
@@ -83,9 +82,9 @@ impl Openings {
     }
 
     /// Adds the ends of the terms before those that a log has shown.
-    pub(super) fn extend(&self, slot: SlotName, history: &mut History) {
-        while let Some(previous) = history.ends.first().and_then(|first| self.before_term(slot, first.term)) {
-            history.ends.insert(0, previous);
+    pub(super) fn extend(&self, slot: SlotName, ends: &mut Vec<Position>) {
+        while let Some(previous) = ends.first().and_then(|first| self.before_term(slot, first.term)) {
+            ends.insert(0, previous);
         }
     }
 }
@@ -127,9 +126,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_history_is_extended_along_its_own_terms() {
-        let mut history = History::of_position(at(4, 90));
-        openings().extend(SLOT, &mut history);
-        assert_eq!(history.ends, [at(1, 40), at(3, 41), at(4, 90)]);
+        let mut ends = vec![at(4, 90)];
+        openings().extend(SLOT, &mut ends);
+        assert_eq!(ends, [at(1, 40), at(3, 41), at(4, 90)]);
     }
 
     #[test]

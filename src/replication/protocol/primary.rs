@@ -597,7 +597,7 @@ impl Primary {
         }
         actions.extend(self.diverged.take_untraced().map(|(shard, slots)| Action::Trace { shard, slots }));
         if let Some(mut slots) = self.diverged.take_histories() {
-            slots.iter_mut().for_each(|(slot, history)| self.openings.extend(*slot, history));
+            slots.iter_mut().for_each(|(slot, history)| self.openings.extend(*slot, &mut history.ends));
             actions.push(Action::Send(Message::Forget { slots }));
             let why = "it must copy slots: this node has other records of them, or one too long to be sent";
             self.close(why.into(), actions);
