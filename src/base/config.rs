@@ -158,6 +158,9 @@ pub struct Config {
     pub cluster_backup_seconds: u32,
     pub cluster_backup_keep: u32,
     pub cluster_backup_pause_ms: u32,
+    /// Internal: names or numbers, with commas between them.
+    #[doc(hidden)]
+    pub cluster_backup_skip_tables: String,
     pub databases: u32,
     pub instance_mode: InstanceMode,
     /// Empty: none. See `registry`.

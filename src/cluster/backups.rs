@@ -89,6 +89,10 @@ pub struct SavedTable {
     pub max_disk_bytes: Option<u64>,
     /// Its hash.
     pub password: Option<String>,
+    /// Internal: `cluster_backup_skip_tables` names it, so only its settings are saved.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_skipped: bool,
 }
 
 impl SavedTable {
@@ -106,9 +110,16 @@ impl SavedTable {
                 is_single: map.layout(number) == Layout::Single,
                 max_disk_bytes: map.bound(number),
                 password: added.and_then(|added| added.password.clone()),
+                is_skipped: false,
             }
         };
         map.tables().filter(|table| map.restore_of(*table).is_none()).map(saved).collect()
+    }
+
+    /// Internal: its name, or for the first its number.
+    #[doc(hidden)]
+    pub fn shown(&self) -> &str {
+        if self.name.is_empty() { "0" } else { &self.name }
     }
 
     pub(crate) fn layout(&self) -> Layout {

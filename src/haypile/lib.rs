@@ -90,6 +90,7 @@ pub mod cli;
 mod cluster_backup;
 mod compat;
 mod failure;
+mod node_login;
 #[doc(hidden)]
 pub mod server;
 #[doc(hidden)]

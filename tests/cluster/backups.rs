@@ -6,6 +6,7 @@
 
 mod archive;
 mod money;
+mod tables;
 
 use haypile_tests::args;
 use haypile_tests::clock::Clock;

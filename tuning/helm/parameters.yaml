@@ -81,6 +81,7 @@ cluster_backup: {kind: text}
 cluster_backup_seconds: {kind: integer, min: "1", max: "2147483647"}
 cluster_backup_keep: {kind: integer, min: "0", max: "2147483647"}
 cluster_backup_pause_ms: {kind: integer, min: "1", max: "1000"}
+cluster_backup_skip_tables: {kind: text}
 databases: {kind: integer, min: "1", max: "16384"}
 instance_mode: {kind: choice, words: ["classic", "sharding"]}
 slot_hash: {kind: choice, words: ["crc32", "crc16"]}

@@ -7,8 +7,12 @@ fn all(config: &Config) -> [(&'static str, &String); 2] {
     [("cluster-archive", &config.cluster_archive), ("cluster-backup", &config.cluster_backup)]
 }
 
-/// The name of one that differs. All keys go there, so the right to CONFIG SET is not enough to change it.
+/// The name of one that differs. All keys go there, so the right to CONFIG SET is not enough to change it, or to keep
+/// tables from it.
 pub(super) fn changed(before: &Config, next: &Config) -> Option<&'static str> {
+    if before.cluster_backup_skip_tables != next.cluster_backup_skip_tables {
+        return Some("cluster-backup-skip-tables");
+    }
     all(before).into_iter().zip(all(next)).find(|(before, next)| before != next).map(|((name, _), _)| name)
 }
 

@@ -362,6 +362,9 @@ pub static PARAMS: &[Param] = &[
     row!(Storage, cluster_backup_pause_ms, "cluster-backup-pause-ms", [], Live, integer(1, 1000),
         "The longest that writes wait while a backup or the archive of the cluster fixes a moment on all nodes. If \
          that takes longer, it is tried again."),
+    row!(Storage, cluster_backup_skip_tables, "cluster-backup-skip-tables", [], Live, Kind::Text,
+        "The tables whose keys the cluster's backups and its archive leave out: names or numbers, separated by commas. \
+         `haypile cluster config` changes it, CONFIG SET not."),
     row!(Tables, databases, "databases", ["databases"], AtStart, integer(1, 16384),
         "The number of databases in classic mode."),
     row!(Tables, instance_mode, "instance-mode", ["instance-mode"], AtStart,
@@ -589,6 +592,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cluster_backup_seconds: 86_400,
     cluster_backup_keep: 7,
     cluster_backup_pause_ms: 80,
+    cluster_backup_skip_tables: String::new(),
     databases: 16,
     instance_mode: InstanceMode::Classic,
     cluster: String::new(),

@@ -18,3 +18,6 @@ pub const IDLE_MAX: Duration = Duration::from_secs(600);
 pub const NODES_AT_ONCE: usize = 8;
 /// A backup or a restore fails after so long without progress.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
+/// Internal: a table with slots that are not served for so long is left out. That is longer than a failover.
+#[doc(hidden)]
+pub const TABLE_WAIT: Duration = Duration::from_secs(15);

@@ -10,9 +10,17 @@ pub fn describe(cluster: &Cluster) -> Result<Description, String> {
     let stored = cluster.stored.borrow();
     let map =
         stored.map.clone().filter(|_| cluster.is_ready.get()).ok_or("it has not joined its cluster yet")?;
-    let first = Table::of(&cluster.cores.config(), map.slots());
-    let (tables, topology) = (SavedTable::all(&map, &first), map.topology());
-    let settings = Settings { tables, topology, slot_hash: first.slot_hash, ..saved_settings(cluster)? };
+    let (config, shared) = (cluster.cores.config(), saved_settings(cluster)?);
+    let first = Table::of(&config, map.slots());
+    let (mut tables, topology) = (SavedTable::all(&map, &first), map.topology());
+    // The cores get a shared value only after its version is known here.
+    let skipped =
+        shared.parameters.get("cluster_backup_skip_tables").unwrap_or(&config.cluster_backup_skip_tables);
+    for table in &mut tables {
+        let is_named = |word: &str| word == table.shown() || word == table.number.0.to_string();
+        table.is_skipped = skipped.split(',').map(str::trim).any(is_named);
+    }
+    let settings = Settings { tables, topology, slot_hash: first.slot_hash, ..shared };
     let version = cluster.shared.version();
     // The epoch is in force as soon as the roles match the map, and a change may still be telling the cores of them.
     let is_in_force = cluster.in_force.get() == map.epoch() && !cluster.moves.changes.is_under_way();

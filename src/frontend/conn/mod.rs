@@ -26,3 +26,5 @@ mod stats;
 mod tasks;
 
 pub use nodes::distributed::records::committed_effects;
+#[doc(hidden)]
+pub use nodes::distributed::records::prepared_slots;

@@ -6,7 +6,7 @@ use super::cut::{Cutter, RETRY_AFTER};
 use super::nodes::Login;
 use super::repository::Repository;
 use super::writing::Writing;
-use dial::access::Access;
+use crate::node_login;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
@@ -18,7 +18,6 @@ use haypile_cluster::registry::AnyRegistry;
 use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::node::NodeShared;
 use haypile_io::runtime::executor::release_thread;
-use haypile_io::tls::rules::to_others;
 use haypile_replication::archive::fetch::shown;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
@@ -28,6 +27,8 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// After a failure a node leaves the job to the others, for twice as long each time. The nodes keep their logs for longer.
 const BACKOFF_MIN: Duration = Duration::from_secs(4);
 const BACKOFF_MAX: Duration = Duration::from_secs(240);
+/// A scheduled backup that has failed for a table is followed by the next so soon.
+const AFTER_FAILURE_MS: u64 = 3_600_000;
 
 #[derive(Clone)]
 pub struct Agent {
@@ -127,7 +128,10 @@ impl Agent {
             self.show(job, &status);
             Ok::<Status, String>(status)
         };
-        let is_due = |status: &Status| job == Job::Archive || now_ms().abs_diff(status.moment_ms) >= every_ms;
+        let is_due = |status: &Status| {
+            job == Job::Archive
+                || now_ms().abs_diff(status.moment_ms) >= interval_ms(every_ms, status.error.is_some())
+        };
         if !is_due(&read()?) || Instant::now() < not_before {
             return Ok(None);
         }
@@ -143,19 +147,15 @@ impl Agent {
 
     fn cutter(&self, kind: Kind) -> Result<Cutter, String> {
         let agent = self.clone();
-        let login: Login = Arc::new(move |host, port| {
-            let config = agent.config();
-            let rules =
-                config.tls_replication.then(to_others).transpose().map_err(|error| error.to_string())?;
-            let [user, password] = [config.node_user(), config.masterauth.as_bytes()]
-                .map(|text| String::from_utf8_lossy(text).into_owned());
-            Ok(if password.is_empty() { Access::default() } else { Access::of(user, password) }
-                .by(host, port, rules))
-        });
+        let login: Login = Arc::new(move |host, port| node_login::at(&agent.config(), host, port));
         let own = self.config().own_address()?.map(|(host, port)| Peer { host, port }.to_string());
         let others = self.node.status.snapshot().nodes;
         Cutter::new(login, kind, own.into_iter().chain(others.iter().map(ToString::to_string)).collect())
     }
+}
+
+fn interval_ms(every_ms: u64, has_failed: bool) -> u64 {
+    if has_failed { every_ms.min(AFTER_FAILURE_MS) } else { every_ms }
 }
 
 fn kind_of(job: Job) -> Kind {
@@ -208,18 +208,20 @@ impl Turn {
             ));
         }
         // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
-        if let Some(early_ms) = every_ms.checked_sub(time_ms.saturating_sub(last_ms)) {
+        if let Some(early_ms) =
+            interval_ms(every_ms, writing.failure().is_some()).checked_sub(time_ms.saturating_sub(last_ms))
+        {
             tracing::info!(
                 location,
                 "no backup of the cluster is due yet: the last one is of {}",
                 shown(last_ms)
             );
-            self.report(Ok((writing.number, last_ms)));
+            self.report(Ok((writing.number, last_ms, writing.failure())));
             return Ok(Duration::from_millis(early_ms));
         }
         let moment_ms = backup::make(&mut writing, &mut cutter)?;
         tracing::info!(location, bytes = repository.stored_bytes(), "a backup of the cluster was made");
-        self.report(Ok((writing.number, moment_ms)));
+        self.report(Ok((writing.number, moment_ms, writing.failure())));
         backup::keep_newest(&mut writing, self.agent.config().cluster_backup_keep).map(|()| Duration::ZERO)
     }
 }
@@ -243,21 +245,19 @@ impl Host for Turn {
         Some(self.agent.config()).filter(|config| config.cluster_archive == self.status().location)
     }
 
-    fn report(&self, outcome: Result<(u64, u64), String>) {
+    fn report(&self, outcome: Result<(u64, u64, Option<String>), String>) {
         let before = self.status();
         let status = match outcome {
-            Ok((manifest, moment_ms)) => Status { manifest, moment_ms, error: None, ..before.clone() },
+            Ok((manifest, moment_ms, error)) => Status { manifest, moment_ms, error, ..before.clone() },
             Err(why) => Status { error: Some(why), ..before.clone() },
         };
         if status == before {
             return;
         }
         match &status.error {
+            same if *same == before.error => {}
             Some(why) => tracing::error!(job = self.job.word(), why, "the cluster is not backed up"),
-            None if before.error.is_some() => {
-                tracing::info!(job = self.job.word(), "the cluster is backed up again")
-            }
-            None => {}
+            None => tracing::info!(job = self.job.word(), "the cluster is backed up again"),
         }
         self.agent.show(self.job, &status);
         if let Err(why) = status.write(&self.agent.registry, self.job) {

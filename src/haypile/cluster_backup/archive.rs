@@ -7,6 +7,7 @@ use super::writing::Writing;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::limits::cluster_backup::{CUT_EVERY, CUTS_KEPT_BYTES, CUTS_MAX, STALL_MAX};
+use haypile_base::slot::set;
 use haypile_base::util::locked;
 use haypile_replication::protocol::position::Position;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -48,10 +49,14 @@ impl Waiting {
         self.cuts.extend(cut);
     }
 
-    /// The next cuts that have the same settings and end with a whole one, and whether cuts with other settings follow.
+    /// The next cuts that have the same settings and missing slots, and end with a whole one; and whether others follow.
     fn next(&mut self) -> (&[Cut], bool) {
         loop {
-            let same = self.cuts.chunk_by(|a, b| a.settings == b.settings).next().unwrap_or_default();
+            let same = self
+                .cuts
+                .chunk_by(|a, b| a.settings == b.settings && a.missing == b.missing)
+                .next()
+                .unwrap_or_default();
             let (count, is_closed) = (same.len(), same.len() < self.cuts.len());
             match same.iter().rposition(|cut| cut.failure.is_none()) {
                 None if is_closed => drop(self.cuts.drain(..count)),
@@ -66,8 +71,8 @@ pub trait Host {
     fn id(&self) -> &str;
     /// None if the archive is no longer wanted.
     fn config(&self) -> Option<Arc<Config>>;
-    /// Gets the number and the last moment of each new manifest, or why none is written.
-    fn report(&self, outcome: Result<(u64, u64), String>);
+    /// Gets the number and the last moment of each new manifest with what that lacks, or why none is written.
+    fn report(&self, outcome: Result<(u64, u64, Option<String>), String>);
 }
 
 /// Returns when the archive is no longer wanted, or another node should try to keep it.
@@ -101,11 +106,12 @@ pub fn keep(writing: Writing<'_>, mut cutter: Cutter, host: &impl Host) -> Resul
             .map_err(|error| format!("starting a thread: {error}"))?;
         Archive {
             moment_ms: writing.manifest.last_moment(),
+            lacks_since: None,
             writing,
             waiting,
             stored: None,
             expired_ms: 0,
-            skips_cut: false,
+            has_read_bases: false,
         }
         .run(host)
     })
@@ -118,10 +124,12 @@ struct Archive<'r> {
     stored: Option<(Instant, u32)>,
     /// The last one.
     moment_ms: u64,
+    /// Since when all moments have lacked some table.
+    lacks_since: Option<Instant>,
     /// The time by which old moments were last removed. A node that takes over may begin with old cuts.
     expired_ms: u64,
     /// The next cut may have been under way while bases were read.
-    skips_cut: bool,
+    has_read_bases: bool,
 }
 
 impl Archive<'_> {
@@ -154,8 +162,8 @@ impl Archive<'_> {
     fn due(&mut self, config: &Config) -> (Vec<Cut>, bool) {
         let (mut waiting, every) =
             (locked(self.waiting), Duration::from_secs(config.cluster_archive_seconds.into()));
-        if !waiting.cuts.is_empty() && std::mem::take(&mut self.skips_cut) {
-            waiting.cuts.remove(0);
+        if let Some(cut) = waiting.cuts.iter_mut().find(|cut| !cut.precedes_bases) {
+            cut.precedes_bases = std::mem::take(&mut self.has_read_bases);
         }
         let is_crowded = waiting.cuts.len() > waiting.capacity() / 2;
         let (cuts, is_closed) = waiting.next();
@@ -198,14 +206,18 @@ impl Archive<'_> {
         });
         if let Some(moment_ms) = advanced? {
             self.moment_ms = moment_ms;
-            host.report(Ok((self.writing.number, moment_ms)));
+            let failure = self.writing.failure();
+            self.lacks_since = failure.as_ref().map(|_| self.lacks_since.unwrap_or_else(Instant::now));
+            // A node's restart is no reason for an alarm.
+            let is_overdue = self.lacks_since.is_some_and(|since| since.elapsed() > STALL_MAX);
+            host.report(Ok((self.writing.number, moment_ms, failure.filter(|_| is_overdue))));
         }
         self.stored = None;
-        let lacking = self.writing.lacking();
+        let lacking = self.writing.lacking(last);
         if !lacking.is_empty() {
             tracing::info!(
                 slots = lacking.len(),
-                "the cluster's archive has no new moments until it has read these slots"
+                "the cluster's archive has no new moments of some tables until it has read these slots"
             );
             if self.writing.number > 0 && last.time_ms > self.moment_ms + STALL_MAX.as_millis() as u64 {
                 host.report(Err(format!(
@@ -214,17 +226,22 @@ impl Archive<'_> {
                 )));
             }
             let read = self.writing.read_bases(last, lacking);
-            locked(self.waiting).cuts.clear();
-            self.skips_cut = true;
+            locked(self.waiting).cuts.iter_mut().for_each(|cut| cut.precedes_bases = true);
+            self.has_read_bases = true;
             return read.map(|_| true);
         }
         // Otherwise the nodes might have to keep more of their logs than they may.
-        self.stored = (!self.writing.is_busy).then_some((began, last.epoch));
+        self.stored = (!self.writing.is_busy && !last.precedes_bases).then_some((began, last.epoch));
         if expires {
             self.expired_ms = time_ms;
             self.expire(config.cluster_archive_days)?;
         }
-        let outdated = self.writing.manifest.outdated();
+        // Missing slots would keep all records since their node has failed.
+        set::each(&last.missing.0).for_each(|name| self.writing.manifest.slot_mut(name).next = None);
+        let mut outdated = self.writing.manifest.outdated();
+        for name in outdated.extract_if(.., |(table, slot)| set::holds(&last.missing.0, *table, *slot)) {
+            self.writing.manifest.slot_mut(name).end = None;
+        }
         if !outdated.is_empty() && !is_closed {
             self.writing.read_bases(last, outdated)?;
         }

@@ -1,6 +1,7 @@
 //! `haypile cluster backup`: adds one moment to a location, or lists those that it has.
 
 use super::cut::{Cutter, RETRY_AFTER};
+use super::manifest::named;
 use super::nodes::{Failure, login_like};
 use super::repository::{Repository, print_stuck};
 use super::writing::Writing;
@@ -69,11 +70,18 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
         shown(moment_ms),
         size(repository.stored_bytes() as f64)
     );
-    let status = Status { location: target, manifest: writing.number, moment_ms, error: None };
+    if let Some(settings) = writing.settings.as_ref().filter(|_| !writing.manifest.skipped.is_empty()) {
+        println!(
+            "as cluster_backup_skip_tables says, it has no keys of {}",
+            named(settings, &writing.manifest.skipped)
+        );
+    }
+    let status = Status { location: target, manifest: writing.number, moment_ms, error: writing.failure() };
     if let Err(why) = status.write(&registry, Job::Command) {
         eprintln!("haypile: `cluster status` will not show this backup: {why}");
     }
-    keep_newest(&mut writing, keep.unwrap_or(0)).map(|()| ExitCode::SUCCESS)
+    keep_newest(&mut writing, keep.unwrap_or(0))?;
+    status.error.map_or(Ok(ExitCode::SUCCESS), |why| Err(format!("the backup is not complete: {why}")))
 }
 
 /// Other refusals, such as that of a password, do not pass by themselves.
@@ -110,7 +118,7 @@ pub(super) fn make(writing: &mut Writing<'_>, cutter: &mut Cutter) -> Result<u64
         let step = cutter.whole_cut().map_err(Failure::Node).and_then(|cut| {
             let moment_ms = writing.advance(std::slice::from_ref(&cut))?;
             if moment_ms.is_none() {
-                keeping_logs(cutter, || writing.read_bases(&cut, writing.lacking()))?;
+                keeping_logs(cutter, || writing.read_bases(&cut, writing.lacking(&cut)))?;
             }
             Ok(moment_ms)
         });
@@ -142,17 +150,24 @@ fn keeping_logs(cutter: &mut Cutter, work: impl FnOnce() -> Result<(), Failure>)
     })
 }
 
-/// 0 keeps all.
+/// 0 keeps all. Backups that have failed for a table do not count, since only others have that.
 pub(super) fn keep_newest(writing: &mut Writing<'_>, count: u32) -> Result<(), String> {
-    if count == 0 {
+    if count == 0 || writing.failure().is_some() {
         return Ok(());
     }
-    let first = writing
-        .repository
-        .manifests()
-        .map(|all| all.into_iter().rev().filter(|of| *of <= writing.number).take(count as usize).min());
-    let removed = first.and_then(|first| writing.expire(first.unwrap_or(writing.number)));
-    removed.map_err(|why| format!("the backup is complete, but old ones are not removed: {why}"))
+    let mut remove = || {
+        let (mut first, mut whole) = (writing.number, 0);
+        for number in writing.repository.manifests()?.into_iter().rev().filter(|of| *of <= writing.number) {
+            if whole == count {
+                break;
+            }
+            let manifest = writing.repository.manifest(number)?;
+            (first, whole) =
+                (number, whole + u32::from(manifest.failed_at(manifest.last_moment()).is_empty()));
+        }
+        writing.expire(first)
+    };
+    remove().map_err(|why| format!("the backup is complete, but old ones are not removed: {why}"))
 }
 
 fn show(repository: &Repository) -> Result<ExitCode, String> {
@@ -162,16 +177,28 @@ fn show(repository: &Repository) -> Result<ExitCode, String> {
         .zip(numbers.last())
         .ok_or_else(|| format!("{repository} has nothing complete yet"))?;
     if repository.origin()?.1 == Kind::Archive {
-        let from = repository.manifest(*first)?.moments.first().copied().unwrap_or(0);
-        println!("an archive from {} to {}", shown(from), shown(repository.manifest(*last)?.last_moment()));
+        let from = repository.manifest(*first)?.all_moments().first().copied().unwrap_or(0);
+        let last = repository.manifest(*last)?;
+        println!("an archive from {} to {}", shown(from), shown(last.last_moment()));
+        for table in last.lacking_at(last.last_moment()).into_keys() {
+            let reach = last
+                .last_with
+                .get(&table)
+                .map_or("is not in it".into(), |ms| format!("only to {}", shown(*ms)));
+            println!("{} {reach}", named(&repository.settings(&last)?, &[table].into()));
+        }
         return Ok(ExitCode::SUCCESS);
     }
     println!("{:<24}  {:>10}  tables", "moment", "size");
     for number in numbers {
         let manifest = repository.manifest(number)?;
-        let tables = repository.settings(&manifest)?.tables.into_iter();
-        let names: Vec<_> =
-            tables.map(|table| if table.name.is_empty() { "0".into() } else { table.name }).collect();
+        let (settings, lacking) =
+            (repository.settings(&manifest)?, manifest.lacking_at(manifest.last_moment()));
+        let has = settings.tables.iter().filter(|table| !lacking.contains_key(&table.number));
+        let mut names: Vec<_> = has.map(|table| table.shown().to_owned()).collect();
+        if !lacking.is_empty() {
+            names.push(format!("(without {})", named(&settings, &lacking.into_keys().collect())));
+        }
         let bytes: u64 = manifest.extents().map(|extent| extent.bytes).sum();
         println!("{}  {:>10}  {}", shown(manifest.last_moment()), size(bytes as f64), names.join(" "));
     }

@@ -5,7 +5,9 @@ use super::blocks;
 use super::manifest::{LogEnds, Slots};
 use super::nodes::{ANSWER_WAIT, Login, Node, in_parallel};
 use bytes::BytesMut;
-use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::limits::cluster_backup::TABLE_WAIT;
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
+use haypile_base::slot::{Slot, TableId};
 use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_cluster::backups::{Description, Kind, Settings};
 use haypile_cluster::entries::{from_json, to_json};
@@ -13,7 +15,7 @@ use haypile_cluster::map::{FIRST, ReplicaGroup};
 use haypile_control::cluster_backup::messages::{Paused, Request, Response};
 use haypile_replication::protocol::position::{Position, SlotName};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
@@ -38,6 +40,13 @@ pub struct Cut {
     pub unserved: Slots,
     /// Why there are such.
     pub failure: Option<String>,
+    /// The slots that are not served and not waited for, so that other tables can go on. Their positions mean nothing,
+    /// like those of tables that are skipped.
+    #[serde(default)]
+    pub missing: Slots,
+    /// Some bases may have been read after it.
+    #[serde(skip)]
+    pub precedes_bases: bool,
     /// Those that have answered, by id.
     pub nodes: BTreeMap<String, NodeAtCut>,
 }
@@ -69,6 +78,18 @@ pub struct Cutter {
     last: (u64, Instant),
     /// The last median of several clocks, and when that was.
     median: Option<(u64, Instant)>,
+    /// Since when every cut has found some slots of a table without their primary.
+    unserved_since: BTreeMap<TableId, Instant>,
+}
+
+/// What the nodes have said about the slots of one table.
+#[derive(Default)]
+struct OfTable {
+    /// Of all slots. None if it is unknown.
+    positions: BTreeMap<Slot, Option<Position>>,
+    unserved: SlotSet,
+    /// Why some are unserved or unknown.
+    failure: Option<String>,
 }
 
 fn describe(node: &mut Node) -> Result<Description, String> {
@@ -102,6 +123,7 @@ impl Cutter {
             links: BTreeMap::new(),
             last: (0, Instant::now()),
             median: None,
+            unserved_since: BTreeMap::new(),
         })
     }
 
@@ -203,37 +225,82 @@ impl Cutter {
         }
     }
 
+    /// Those that are to be saved.
+    fn tables(&self, reports: &Reports, failures: &BTreeMap<String, String>) -> BTreeMap<TableId, OfTable> {
+        let of_table = |table: TableId| {
+            let mut of = OfTable::default();
+            for (group, slots) in self.known.map.groups_of(table) {
+                for slot in slots {
+                    let primary = reports
+                        .get(&group.primary)
+                        .filter(|(paused, _)| set::holds(&paused.served, table, *slot));
+                    let at = match primary {
+                        Some((_, positions)) => positions.get(&(table, *slot)).copied(),
+                        None => newest_replica(group, (table, *slot), reports),
+                    };
+                    of.positions.insert(*slot, at);
+                    of.unserved.extend(primary.is_none().then_some(*slot));
+                    if of.failure.is_none() && primary.zip(at).is_none() {
+                        let why = failures
+                            .get(&group.primary)
+                            .map_or("their primary does not serve them", String::as_str);
+                        of.failure = Some(format!(
+                            "slots {} of table {} cannot be read: {why}",
+                            set::shown(slots),
+                            table.0
+                        ));
+                    }
+                }
+            }
+            of
+        };
+        let saved = self.settings.tables.iter().filter(|table| !table.is_skipped);
+        saved.map(|table| (table.number, of_table(table.number))).collect()
+    }
+
+    /// The tables that the others do not wait for any longer. The archive cannot try again, so it does not wait at all
+    /// where no replica stands in for a primary.
+    fn left_out(&mut self, tables: &BTreeMap<TableId, OfTable>) -> BTreeSet<TableId> {
+        let before = std::mem::take(&mut self.unserved_since);
+        let unserved = tables.iter().filter(|(_, of)| !of.unserved.is_empty());
+        self.unserved_since = unserved
+            .map(|(table, _)| (*table, before.get(table).copied().unwrap_or_else(Instant::now)))
+            .collect();
+        let is_unknown = |table: &TableId| tables[table].positions.values().any(Option::is_none);
+        let overdue = self.unserved_since.iter().filter(|(table, since)| {
+            since.elapsed() >= TABLE_WAIT || self.kind == Kind::Archive && is_unknown(table)
+        });
+        let left_out: BTreeSet<TableId> = overdue.map(|(table, _)| *table).collect();
+        if left_out.len() < tables.len() { left_out } else { BTreeSet::new() }
+    }
+
     pub fn cut(&mut self) -> Result<Cut, String> {
         let mut failures = self.connect();
         let reports = self.pause(&mut failures);
         let has_all =
             self.known.map.groups().all(|(group, _)| group.copies().all(|node| reports.contains_key(node)));
         self.update(&reports, !has_all)?;
-        let (mut positions, mut unserved, mut failure) = (BTreeMap::new(), TableSlots::new(), None);
-        for (group, slots) in
-            self.known.map.groups().filter(|(group, _)| self.known.map.restore_of(group.table).is_none())
-        {
-            let why = || {
-                let why =
-                    failures.get(&group.primary).map_or("their primary does not serve them", String::as_str);
-                format!("slots {} of table {} cannot be read: {why}", set::shown(slots), group.table.0)
-            };
-            for name in slots.iter().map(|slot| (group.table, *slot)) {
-                let primary = reports
-                    .get(&group.primary)
-                    .filter(|(paused, _)| set::holds(&paused.served, name.0, name.1));
-                let at = match primary {
-                    Some((_, positions)) => positions.get(&name).copied(),
-                    None => {
-                        unserved.entry(name.0).or_default().insert(name.1);
-                        failure.get_or_insert_with(why);
-                        newest_replica(group, name, &reports)
-                    }
-                };
-                positions.insert(name, at.ok_or_else(why)?);
-            }
+        let tables = self.tables(&reports, &failures);
+        if tables.is_empty() {
+            return Err("cluster_backup_skip_tables names all tables".into());
         }
-        assert!(positions.keys().copied().eq(self.settings.slots()), "the settings are those of the map");
+        let left_out = self.left_out(&tables);
+        let (mut unserved, mut missing) = (TableSlots::new(), TableSlots::new());
+        for (table, of) in tables.iter().filter(|(_, of)| !of.unserved.is_empty()) {
+            set::add(
+                if left_out.contains(table) { &mut missing } else { &mut unserved },
+                *table,
+                &of.unserved,
+            );
+        }
+        let position = |(table, slot): SlotName| match tables.get(&table) {
+            Some(of) if !set::holds(&missing, table, slot) => {
+                of.positions[&slot].ok_or_else(|| of.failure.clone().unwrap_or_default())
+            }
+            _ => Ok(Position::default()),
+        };
+        let positions = self.settings.slots().map(position).collect::<Result<_, _>>()?;
+        let failure = unserved.keys().find_map(|table| tables[table].failure.clone());
         let time_ms = self.time_ms(&reports);
         let at_cut = |(id, report)| {
             let address = self.known.nodes.get(&id)?.clone();
@@ -243,14 +310,16 @@ impl Cutter {
             time_ms,
             epoch: self.known.map.epoch(),
             settings: self.settings.clone(),
-            positions: positions.into_values().collect(),
+            positions,
             unserved: Slots(unserved),
             failure,
+            missing: Slots(missing),
+            precedes_bases: false,
             nodes: reports.into_iter().filter_map(at_cut).collect(),
         })
     }
 
-    /// A cut for which all primaries have answered.
+    /// A cut for which all primaries have answered, but for those of `Cut::missing`.
     pub fn whole_cut(&mut self) -> Result<Cut, String> {
         self.cut().and_then(|cut| cut.failure.clone().map_or(Ok(cut), Err))
     }

@@ -2,11 +2,11 @@
 
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{Slot, TableId};
-use haypile_cluster::backups::Settings;
+use haypile_cluster::backups::{SavedTable, Settings};
 use haypile_cluster::map::all_as_text;
 use haypile_replication::protocol::position::{Position, SlotName};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const PIECE_BYTES: u64 = 8 << 20;
 /// The low bits of a run's number are random, so that a writer that has lost its lock overwrites nothing.
@@ -75,13 +75,29 @@ pub struct LogEnds {
     pub terms: BTreeMap<u64, Slots>,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slots(#[serde(with = "all_as_text")] pub TableSlots);
+
+/// Moments of which only some tables can be restored. They stand apart, so that earlier versions do not take them for whole.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Partial {
+    /// Ascending.
+    pub moments: Vec<u64>,
+    pub lacking: Slots,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Ascending, in milliseconds since 1970.
+    /// Those with all tables. Ascending, in milliseconds since 1970.
     pub moments: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<Partial>,
+    /// The last moment that has each table, here or in an earlier manifest.
+    #[serde(default)]
+    pub last_with: BTreeMap<TableId, u64>,
+    /// The tables that are left out on purpose.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub skipped: BTreeSet<TableId>,
     /// The time of the last cut, which need not be a moment.
     pub cut_ms: u64,
     pub settings: Extent,
@@ -96,9 +112,48 @@ pub struct Manifest {
     pub nodes: BTreeMap<String, LogEnds>,
 }
 
+/// Such as "the tables cache, 0".
+pub fn named(settings: &Settings, tables: &BTreeSet<TableId>) -> String {
+    let names: Vec<_> = settings
+        .tables
+        .iter()
+        .filter(|table| tables.contains(&table.number))
+        .map(SavedTable::shown)
+        .collect();
+    format!("the table{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))
+}
+
 impl Manifest {
     pub fn last_moment(&self) -> u64 {
-        self.moments.last().copied().unwrap_or(0)
+        self.all_moments().pop().unwrap_or(0)
+    }
+
+    /// Ascending.
+    pub fn all_moments(&self) -> Vec<u64> {
+        let mut all = self.moments.clone();
+        all.extend(self.partial.iter().flat_map(|partial| &partial.moments));
+        all.sort_unstable();
+        all
+    }
+
+    pub fn lacking_at(&self, moment_ms: u64) -> TableSlots {
+        let partial = self.partial.as_ref().filter(|partial| partial.moments.contains(&moment_ms));
+        partial.map(|partial| partial.lacking.0.clone()).unwrap_or_default()
+    }
+
+    /// The tables that a moment lacks, although it should have them.
+    pub fn failed_at(&self, moment_ms: u64) -> BTreeSet<TableId> {
+        self.lacking_at(moment_ms).into_keys().filter(|table| !self.skipped.contains(table)).collect()
+    }
+
+    /// Brings `last_with` up to its own moments.
+    pub fn note_moments(&mut self) {
+        let partial = self.partial.as_ref();
+        for table in self.tables.keys() {
+            let has = partial.filter(|partial| !partial.lacking.0.contains_key(table));
+            let last_ms = self.moments.last().max(has.and_then(|partial| partial.moments.last()));
+            self.last_with.extend(last_ms.map(|last_ms| (*table, *last_ms)));
+        }
     }
 
     pub fn continue_after(&mut self, run: u64) {
@@ -140,8 +195,15 @@ impl Manifest {
         for table in &settings.tables {
             let known = before.remove(&table.number).filter(|slots| slots.len() == usize::from(table.slots));
             let new = || vec![SavedSlot { end, ..SavedSlot::default() }; table.slots.into()];
-            self.tables.insert(table.number, known.unwrap_or_else(new));
+            let slots = match table.is_skipped {
+                true => vec![SavedSlot::default(); table.slots.into()],
+                false => known.unwrap_or_else(new),
+            };
+            self.tables.insert(table.number, slots);
         }
+        self.skipped =
+            settings.tables.iter().filter(|table| table.is_skipped).map(|table| table.number).collect();
+        self.last_with.retain(|table, _| self.tables.contains_key(table));
     }
 
     /// Drops what only moments before the last cut need.
@@ -172,7 +234,9 @@ impl Manifest {
             return Vec::new();
         }
         let middle = self.logs[self.logs.len() / 2].run;
-        let old = self.slots().filter(|(_, slot)| slot.base.logs_from <= middle && slot.next.is_none());
+        let old = self
+            .slots()
+            .filter(|(_, slot)| slot.end.is_some() && slot.base.logs_from <= middle && slot.next.is_none());
         old.map(|(name, _)| name).collect()
     }
 
@@ -186,7 +250,7 @@ impl Manifest {
             slot.next.take_if(|next| next.extents().any(&mut is_lost));
             if slot.base.extents().any(&mut is_lost) {
                 (*slot, count) = (SavedSlot::default(), count + 1);
-            } else if last_lost >= Some(slot.base.logs_from) {
+            } else if slot.end.is_some() && last_lost >= Some(slot.base.logs_from) {
                 (slot.end, count) = (None, count + 1);
             }
         }

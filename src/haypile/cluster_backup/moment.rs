@@ -1,16 +1,17 @@
 //! Finds a moment in a location, and reads the entries that slots had then.
 
 use super::changes::Changes;
-use super::manifest::{Base, Manifest};
+use super::manifest::{Base, Manifest, SavedSlot, named};
 use super::merge::{Layer, Merged};
 use super::nodes::in_parallel;
 use super::repository::{Repository, piece_name};
 use bytes::Bytes;
-use haypile_base::slot::{TableId, set};
+use haypile_base::slot::TableId;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::progress::Progress;
 use haypile_cluster::backups::{Kind, Settings};
 use haypile_control::cluster_backup::items::{Item, Record};
-use haypile_frontend::conn::committed_effects;
+use haypile_frontend::conn::{committed_effects, prepared_slots};
 use haypile_replication::archive::fetch::shown;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
@@ -45,6 +46,8 @@ pub struct Moment<'r> {
     manifest: Manifest,
     pub(super) time_ms: u64,
     pub(super) settings: Settings,
+    /// No table with any of these can be restored.
+    lacking: TableSlots,
 }
 
 impl<'r> Moment<'r> {
@@ -55,9 +58,9 @@ impl<'r> Moment<'r> {
         let (mut chosen, mut next_ms) = (None, None);
         for number in numbers.iter().take(at + 1).skip(at.saturating_sub(1)) {
             let manifest = repository.manifest(*number)?;
-            let (before, after) = manifest
-                .moments
-                .split_at(manifest.moments.partition_point(|time| at_ms.is_none_or(|at| *time <= at)));
+            let moments = manifest.all_moments();
+            let (before, after) =
+                moments.split_at(moments.partition_point(|time| at_ms.is_none_or(|at| *time <= at)));
             next_ms = after.first().copied();
             chosen = before.last().copied().map(|time_ms| (time_ms, manifest)).or(chosen);
         }
@@ -74,8 +77,34 @@ impl<'r> Moment<'r> {
                 shown(time_ms),
                 shown(next_ms)
             )),
-            _ => Ok(Moment { repository, settings: repository.settings(&manifest)?, manifest, time_ms }),
+            _ => {
+                let (settings, lacking) = (repository.settings(&manifest)?, manifest.lacking_at(time_ms));
+                Ok(Moment { repository, manifest, time_ms, settings, lacking })
+            }
         }
+    }
+
+    /// The tables of which it has only the settings.
+    pub(super) fn lacking_tables(&self) -> BTreeSet<TableId> {
+        self.lacking.keys().copied().collect()
+    }
+
+    /// Those of them that were not left out on purpose.
+    pub(super) fn failed_tables(&self) -> BTreeSet<TableId> {
+        self.manifest.failed_at(self.time_ms)
+    }
+
+    /// Fails if there are such tables, which it lacks.
+    pub(super) fn refuse(&self, lacking: &BTreeSet<TableId>) -> Result<(), String> {
+        let Some(last_ms) = lacking.iter().map(|table| self.manifest.last_with.get(table)).min() else {
+            return Ok(());
+        };
+        let instead = last_ms.map(|ms| format!(". Try --at {}", shown(*ms))).unwrap_or_default();
+        Err(format!("the moment {} lacks {}{instead}", shown(self.time_ms), named(&self.settings, lacking)))
+    }
+
+    fn slots(&self) -> impl Iterator<Item = (SlotName, &SavedSlot)> {
+        self.manifest.slots().filter(|((table, slot), _)| !set::holds(&self.lacking, *table, *slot))
     }
 
     /// Names the pieces that these tables need and that are missing.
@@ -83,7 +112,7 @@ impl<'r> Moment<'r> {
         let (pieces, Manifest { logs, .. }) = (self.repository.pieces()?, &self.manifest);
         let mut missing: BTreeSet<_> = logs.iter().filter_map(|log| pieces.lacking(*log)).collect();
         let (last_lost, mut slots) = (missing.last().map(|(run, _)| *run), Vec::new());
-        for (name, slot) in self.manifest.slots() {
+        for (name, slot) in self.slots() {
             let Base { layers, transactions, logs_from, .. } = &slot.base;
             let extents = layers.iter().filter(|_| tables.contains(&name.0)).chain(transactions);
             let lacking: Vec<_> = extents.filter_map(|extent| pieces.lacking(*extent)).collect();
@@ -109,11 +138,12 @@ impl<'r> Moment<'r> {
             self.manifest.slots().map(|(name, _)| name).eq(self.settings.slots()),
             "a manifest has all slots"
         );
+        let tables = &tables - &self.lacking_tables();
         self.check_pieces(&tables)?;
         let changes = Changes::new(within, CHANGES_MAX_BYTES);
-        let mut data =
-            Data { moment: self, tables, changes, transactions: BTreeMap::new(), indexes: BTreeMap::new() };
-        for (name, slot) in self.manifest.slots() {
+        let (transactions, indexes) = Default::default();
+        let mut data = Data { moment: self, tables, changes, transactions, indexes, is_in_doubt: false };
+        for (name, slot) in self.slots() {
             data.indexes.insert(name, slot.base.at.index);
             for item in slot.base.transactions.iter().flat_map(|extent| self.repository.items(*extent)) {
                 let Item::Entry((false, key), Some(row)) = item? else {
@@ -128,7 +158,9 @@ impl<'r> Moment<'r> {
         for log in &self.manifest.logs {
             for item in self.repository.items(*log) {
                 let record = record_of(item)?;
-                let base = self.manifest.slot(record.slot).map(|slot| &slot.base);
+                let saved =
+                    self.manifest.slot(record.slot).filter(|_| data.indexes.contains_key(&record.slot));
+                let base = saved.map(|slot| &slot.base);
                 if record.cut_ms <= self.time_ms
                     && base.is_some_and(|base| log.run >= base.logs_from && record.at.index > base.at.index)
                 {
@@ -141,8 +173,13 @@ impl<'r> Moment<'r> {
         let rows = rows.flat_map(|((table, slot), rows)| {
             rows.into_iter().map(move |(name, row)| (table, slot, name, row))
         });
-        let effects = committed_effects(rows.collect())
+        let rows: Vec<_> = rows.collect();
+        let (prepared, effects) = prepared_slots(rows.clone())
+            .zip(committed_effects(rows))
             .ok_or("the record of a transaction over nodes cannot be read")?;
+        data.is_in_doubt = prepared.iter().any(|[(table, _), home]| {
+            data.tables.contains(table) && set::holds(&self.lacking, home.0, home.1)
+        });
         effects.into_iter().try_for_each(|effect| data.apply_effect(effect))?;
         Ok(data)
     }
@@ -165,7 +202,13 @@ impl<'r> Moment<'r> {
             Ok(keys)
         };
         let keys = in_parallel(self.settings.slots(), count_keys).into_iter().sum::<Result<u64, String>>()?;
-        Ok(format!("{}: can be restored as of {}, with {keys} keys", self.repository, shown(self.time_ms)))
+        let mut verdict =
+            format!("{}: can be restored as of {}, with {keys} keys", self.repository, shown(self.time_ms));
+        if !self.lacking.is_empty() {
+            verdict += &format!(", but without {}", named(&self.settings, &self.lacking_tables()));
+        }
+        let is_whole = self.refuse(&self.failed_tables()).and(data.check_decided());
+        is_whole.map_err(|why| format!("{verdict}: {why}")).map(|()| verdict)
     }
 }
 
@@ -186,9 +229,19 @@ pub(super) struct Data<'m> {
     transactions: BTreeMap<SlotName, BTreeMap<Bytes, Row>>,
     /// Of the last record of each slot.
     indexes: BTreeMap<SlotName, u64>,
+    /// One of the tables has a prepare record whose decision would be in a slot that the moment lacks.
+    is_in_doubt: bool,
 }
 
 impl Data<'_> {
+    pub fn check_decided(&self) -> Result<(), String> {
+        match self.is_in_doubt {
+            false => Ok(()),
+            true => Err("a transaction was being committed whose decision is in a table that this moment lacks, so it may \
+                come back in part. Choose another moment with --at, or pass --accept-torn".into()),
+        }
+    }
+
     fn apply(&mut self, Record { slot, at, body, .. }: Record) -> Result<(), String> {
         let moment = self.moment;
         if self.indexes.insert(slot, at.index) != Some(at.index - 1) {
@@ -240,6 +293,9 @@ impl Data<'_> {
     }
 
     pub fn entries(&self, slot: SlotName) -> Result<Merged<'_>, String> {
+        if self.moment.lacking.contains_key(&slot.0) {
+            return Merged::new(Vec::new());
+        }
         assert!(self.tables.contains(&slot.0), "the records of this table were read");
         let Moment { repository, manifest, .. } = self.moment;
         let layers = &manifest
@@ -268,11 +324,13 @@ pub fn each_record<E: From<String>>(
     }
     let numbers = repository.manifests()?;
     let (mut moments, mut next_run, mut gaps) = (Vec::new(), None, Vec::new());
-    let mut reached = BTreeMap::<SlotName, Position>::new();
+    let (mut reached, mut unread, mut skipped) =
+        (BTreeMap::<SlotName, Position>::new(), BTreeSet::new(), BTreeSet::new());
+    let mut outstanding = BTreeSet::new();
     for number in &numbers[first_reaching(repository, &numbers, since_ms)?.saturating_sub(1)..] {
         let manifest = repository.manifest(*number)?;
         let from_run = next_run.replace(manifest.next_run).unwrap_or(manifest.first_run);
-        moments = moments.pop().into_iter().chain(manifest.moments.iter().copied()).collect();
+        moments = moments.pop().into_iter().chain(manifest.all_moments()).collect();
         // A slot that was read whole has no records of what has happened before.
         let has_gap = manifest
             .slots()
@@ -284,7 +342,16 @@ pub fn each_record<E: From<String>>(
             gaps.push(format!("between {} and {}", shown(from_ms), shown(to_ms)));
         }
         let before = std::mem::take(&mut reached);
-        for (name, slot) in manifest.slots() {
+        skipped.extend(manifest.skipped.iter().copied());
+        // A table that no moment has had yet begins with its bases.
+        let is_followed =
+            |table| manifest.last_with.contains_key(&table) && !manifest.skipped.contains(&table);
+        for (name, slot) in
+            manifest.slots().filter(|(name, _)| manifest.partial.is_none() || is_followed(name.0))
+        {
+            let is_unread =
+                slot.end.is_none() && manifest.partial.is_some() && manifest.last_moment() > since_ms;
+            unread.extend(is_unread.then_some(name.0));
             let known = before.get(&name).filter(|at| at.is_after(slot.base.at));
             reached.insert(name, slot.end.or(known.copied()).unwrap_or(slot.base.at));
         }
@@ -300,6 +367,12 @@ pub fn each_record<E: From<String>>(
                 show(record, *before_ms)?;
             }
         }
+        // Their records come with a later manifest, if ever.
+        outstanding = manifest
+            .failed_at(manifest.last_moment())
+            .into_iter()
+            .filter(|table| is_followed(*table))
+            .collect();
         if manifest.last_moment() >= until_ms {
             break;
         }
@@ -307,6 +380,8 @@ pub fn each_record<E: From<String>>(
     if moments.last().is_none_or(|end_ms| *end_ms < until_ms) {
         eprintln!("{repository} reaches to {} so far", moments.pop().map_or("nothing".into(), shown));
     }
+    skipped.iter().for_each(|table| eprintln!("{repository} has left out table {} in this period", table.0));
+    gaps.extend(unread.union(&outstanding).map(|table| format!("of table {}", table.0)));
     match gaps.is_empty() {
         true => Ok(()),
         false => Err(format!("the archive lacks changes {}", gaps.join(", and ")).into()),

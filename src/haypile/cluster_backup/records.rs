@@ -4,7 +4,7 @@
 //! continues a slot. The first record of a term continues it only if its log shows the slot in the right term before.
 
 use super::cut::{Cut, NodeAtCut, epoch_of};
-use super::manifest::{LogEnds, Manifest};
+use super::manifest::{LogEnds, Manifest, Partial, Slots};
 use super::nodes::{ANSWER_WAIT, Failure, Login, Node, in_parallel};
 use super::repository::{Repository, Writer};
 use haypile_base::slot::set::{self, TableSlots};
@@ -72,6 +72,7 @@ impl<'c> Follower<'c> {
         }
         let ends =
             manifest.slots().enumerate().filter_map(|(place, (name, slot))| Some((name, place, slot.end?)));
+        let ends = ends.filter(|((table, slot), ..)| !set::holds(&last.missing.0, *table, *slot));
         let paths = ends.map(|(name, place, from)| (name, Path { place, from, ends: vec![from] })).collect();
         Follower { cuts, last, paths, stored: 0 }
     }
@@ -127,16 +128,41 @@ impl<'c> Follower<'c> {
         Ok(())
     }
 
-    fn has_reached(&self, cut: &Cut) -> bool {
-        let has = |((table, slot), path): (&SlotName, &Path)| {
+    /// Whether all slots that are followed have reached a cut, but for those that are `excused`.
+    fn has_reached(&self, cut: &Cut, excused: &TableSlots) -> bool {
+        self.paths.iter().all(|((table, slot), path)| {
             let at = cut.positions[path.place];
             path.has(at) && (!set::holds(&cut.unserved.0, *table, *slot) || path.ends_epoch_at(at))
+                || set::holds(excused, *table, *slot)
+        })
+    }
+
+    /// Gives the manifest the ends of its slots, and its moments.
+    fn finish(&self, manifest: &mut Manifest) {
+        let is_later =
+            |path: &Path, cut: &Cut| cut.precedes_bases && path.from.is_after(cut.positions[path.place]);
+        let is_at_last = |path: &Path| path.end() == self.last.positions[path.place];
+        for (name, path) in &self.paths {
+            manifest.slot_mut(*name).end =
+                (is_at_last(path) || is_later(path, self.last)).then(|| path.end());
+        }
+        let is_lacking = |name: &SlotName| {
+            self.paths.get(name).is_none_or(|path| !is_at_last(path) || is_later(path, self.cuts[0]))
         };
-        self.paths.len() == cut.positions.len() && self.paths.iter().all(has)
+        let lacking = set::of(manifest.slots().map(|(name, _)| name).filter(is_lacking));
+        let (whole, others): (Vec<&Cut>, Vec<&Cut>) = self.cuts.iter().partition(|cut| {
+            self.paths.len() == cut.positions.len() && self.has_reached(cut, &TableSlots::new())
+        });
+        let partial = others
+            .iter()
+            .filter(|cut| lacking.len() < manifest.tables.len() && self.has_reached(cut, &lacking));
+        let moments: Vec<u64> = partial.map(|cut| cut.time_ms).collect();
+        manifest.moments = whole.iter().map(|cut| cut.time_ms).collect();
+        manifest.partial = (!moments.is_empty()).then_some(Partial { moments, lacking: Slots(lacking) });
     }
 }
 
-/// The cuts have the tables of the manifest, are newer than its bases, and the last is whole. Slots that cannot be brought
+/// The cuts have the tables of the manifest and the same missing slots, and the last is whole. Slots that cannot be brought
 /// up to it lose their `end`. After a failure the manifest is of no use. `at_once`: each primary is read in a thread.
 pub fn follow(
     manifest: &mut Manifest,
@@ -188,12 +214,12 @@ pub fn follow(
         }
     }
     manifest.logs.extend(out.finish()?);
-    manifest.moments =
-        follower.cuts.iter().filter(|cut| follower.has_reached(cut)).map(|cut| cut.time_ms).collect();
-    for (name, path) in &follower.paths {
-        manifest.slot_mut(*name).end = Some(path.end()).filter(|end| *end == last.positions[path.place]);
+    follower.finish(manifest);
+    // Missing slots go on from there when their node is back.
+    if !last.missing.0.is_empty() {
+        manifest.nodes = ends;
     }
-    manifest.nodes = last.nodes.iter().map(|(id, at)| (id.clone(), at.logs.clone())).collect();
+    manifest.nodes.extend(last.nodes.iter().map(|(id, at)| (id.clone(), at.logs.clone())));
     manifest.cut_ms = last.time_ms;
     Ok(())
 }

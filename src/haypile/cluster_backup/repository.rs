@@ -177,7 +177,7 @@ impl Repository {
 
     /// False if another process has written one with this number.
     pub(super) fn add_manifest(&self, number: u64, manifest: &Manifest) -> Result<bool, String> {
-        assert!(!manifest.moments.is_empty(), "only what can be restored gets a manifest");
+        assert!(!manifest.all_moments().is_empty(), "only what can be restored gets a manifest");
         let (name, block) =
             (manifest_name(number), Bytes::from(blocks::pack((number, 0), to_json(manifest).as_bytes())));
         self.stored_bytes.fetch_add(block.len() as u64, Relaxed);

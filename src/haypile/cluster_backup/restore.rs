@@ -2,6 +2,7 @@
 
 use super::cut::RETRY_AFTER;
 use super::load::{self, Loader};
+use super::manifest::named;
 use super::moment::{Data, Moment};
 use super::nodes::{ANSWER_WAIT, Login, Node, in_parallel, login_like};
 use super::repository::Repository;
@@ -49,6 +50,12 @@ pub struct Options {
     /// Leaves the cluster's parameters as they are.
     #[arg(long, conflicts_with = "table")]
     keep_parameters: bool,
+    /// Takes a moment that lacks some tables because they could not be read. They begin empty.
+    #[arg(long, conflicts_with = "table")]
+    partial: bool,
+    /// Takes a moment at which a transaction was under way that has also written a table that is lacking.
+    #[arg(long)]
+    accept_torn: bool,
     /// Where to sort records that do not fit into memory.
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
@@ -69,6 +76,14 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         Some(_) => resumed_plan(options, target.map(), (&source, &moment))?,
         None => plan(options, &await_deleted(options, &moment.settings)?, &moment.settings)?,
     };
+    let tables = plan.values().map(|table| table.number).collect();
+    match &options.table {
+        Some(_) => moment.refuse(&(&moment.lacking_tables() & &tables))?,
+        None if options.partial => {}
+        None => moment
+            .refuse(&moment.failed_tables())
+            .map_err(|why| format!("{why}\nWith --partial, what is lacking begins empty"))?,
+    }
     println!(
         "{} the state of {}",
         if unfinished.is_some() { "going on with" } else { "restoring" },
@@ -77,7 +92,13 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     if let Some(seconds @ 2..) = at_ms.map(|at_ms| (at_ms - moment.time_ms) / 1000) {
         println!("that is {seconds} seconds before --at: there is no moment in between");
     }
-    let data = moment.read(plan.values().map(|table| table.number).collect(), &options.within)?;
+    let (empty, data) = (&moment.lacking_tables() & &tables, moment.read(tables, &options.within)?);
+    if !options.accept_torn {
+        data.check_decided()?;
+    }
+    if !empty.is_empty() {
+        println!("it has no keys of {}", named(&moment.settings, &empty));
+    }
     let login = login_like(of.servers()?.swap_remove(0));
     let (plan, index) = match unfinished {
         Some(restore) => (plan, restore.index),
@@ -119,8 +140,7 @@ fn selected(options: &Options, settings: &Settings) -> Result<Vec<SavedTable>, S
     let table = by_name
         .or_else(|| tables.iter().find(|table| table.number.0.to_string() == *name))
         .ok_or_else(|| {
-            let names: Vec<_> =
-                tables.iter().map(|table| if table.name.is_empty() { "0" } else { &table.name }).collect();
+            let names: Vec<_> = tables.iter().map(SavedTable::shown).collect();
             format!("there was no table {name:?} at that moment, only: {}", names.join(" "))
         })?;
     let name = Some(options.new_name.as_ref().unwrap_or(&table.name)).filter(|name| !name.is_empty());

@@ -3,7 +3,7 @@
 
 use super::bases::{Read, Reader};
 use super::cut::{Cut, Cutter};
-use super::manifest::{Extent, Manifest, SavedSlot};
+use super::manifest::{Extent, Manifest, SavedSlot, named};
 use super::nodes::{ANSWER_WAIT, Failure, Login, Node, in_parallel};
 use super::records;
 use super::repository::Repository;
@@ -34,7 +34,7 @@ pub struct Writing<'r> {
     pub has_ended: bool,
     /// There may be so many records that the nodes are best read at once, although that makes more pieces.
     pub is_busy: bool,
-    /// Since the last moment.
+    /// Since the last moment that had each slot.
     reads: BTreeMap<SlotName, u32>,
     lock: &'r Lock,
     login: Login,
@@ -42,6 +42,18 @@ pub struct Writing<'r> {
     kind: Kind,
     /// Tells the operator of something that has been put right.
     warn: fn(String),
+}
+
+fn lacking(manifest: &Manifest, cut: &Cut) -> Vec<SlotName> {
+    let is_readable = |(table, slot): &SlotName| {
+        !manifest.skipped.contains(table) && !set::holds(&cut.missing.0, *table, *slot)
+    };
+    manifest
+        .slots()
+        .filter(|(_, slot)| slot.end.is_none())
+        .map(|(name, _)| name)
+        .filter(is_readable)
+        .collect()
 }
 
 impl<'r> Writing<'r> {
@@ -58,6 +70,7 @@ impl<'r> Writing<'r> {
             // Their manifests may only have been moved, so these pieces stay until the first new manifest expires.
             manifest.continue_after(repository.pieces()?.last_run());
         }
+        manifest.note_moments();
         manifest.trim();
         cutter.continue_after(manifest.cut_ms);
         // Settings that cannot be read are stored again.
@@ -108,9 +121,16 @@ impl<'r> Writing<'r> {
         Ok(())
     }
 
-    /// The slots that need a new base.
-    pub fn lacking(&self) -> Vec<SlotName> {
-        self.manifest.slots().filter(|(_, slot)| slot.end.is_none()).map(|(name, _)| name).collect()
+    /// The slots that need a new base, and could send one at this cut.
+    pub fn lacking(&self, cut: &Cut) -> Vec<SlotName> {
+        lacking(&self.manifest, cut)
+    }
+
+    /// What the last moment lacks, although it should have it.
+    pub fn failure(&self) -> Option<String> {
+        let failed = self.manifest.failed_at(self.manifest.last_moment());
+        let settings = self.settings.as_ref().filter(|_| !failed.is_empty())?;
+        Some(format!("it lacks {}, of which some slots could not be read", named(settings, &failed)))
     }
 
     /// Stores the records up to these cuts, which have the same settings. Writes a manifest if any of them can be restored,
@@ -132,7 +152,11 @@ impl<'r> Writing<'r> {
         next.first_run = std::mem::replace(&mut self.manifest.next_run, next.next_run);
         self.is_busy = self.kind == Kind::Backups || began.elapsed() > BUSY_AFTER;
         followed.inspect_err(|_| self.discard(next.first_run, stored_bytes))?;
-        let moment_ms = next.moments.last().copied();
+        let is_unfinished = !lacking(&next, last).is_empty();
+        // A backup has only one moment, so that waits for all that can be read.
+        next.partial.take_if(|_| self.kind == Kind::Backups && is_unfinished);
+        next.note_moments();
+        let moment_ms = next.all_moments().pop();
         if moment_ms.is_some() {
             self.check()?;
             self.has_ended = !self.repository.add_manifest(self.number + 1, &next)?;
@@ -140,7 +164,8 @@ impl<'r> Writing<'r> {
                 return Err(format!("another process has written to {}", self.repository).into());
             }
             self.number += 1;
-            self.reads.clear();
+            let lacking = next.lacking_at(next.last_moment());
+            self.reads.retain(|(table, slot), _| set::holds(&lacking, *table, *slot));
         }
         next.trim();
         self.manifest = next;

@@ -110,6 +110,13 @@ pub fn committed_effects(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<E
     Some(decided.flatten().flat_map(|prepared| prepared.record.effects).collect())
 }
 
+/// Internal: for each prepare record among these rows, its slot and the one that would have its decision.
+#[doc(hidden)]
+pub fn prepared_slots(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<[(TableId, Slot); 2]>> {
+    let prepared = decode(rows)?.prepared.into_values().flatten();
+    Some(prepared.map(|prepared| [prepared.at, prepared.record.home]).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
