@@ -34,7 +34,7 @@ fn restored(url: &str, route: &Route, source: &str) -> Result<Vec<Vec<String>>, 
 }
 
 /// The clients have stopped, and the cluster has recovered.
-pub fn check(first: &Server, url: &str, route: &Route) {
+pub fn check(first: &Server, url: &str, route: &Route, has_cache: bool) {
     let ([archive, backups], now) =
         (["archive", "backups"].map(|name| location(first, name)), accounts(route, 0));
     let (said, is_made) = tool(url, &format!("backup {backups}"));
@@ -63,6 +63,10 @@ pub fn check(first: &Server, url: &str, route: &Route) {
     for (place, all) in [(&backups, of_backups), (&archive, moments)] {
         for at in all.choose_multiple(&mut rand::rng(), RESTORED_MAX) {
             let found = restored(url, route, &format!("{place} --at {at}"));
+            // The cache may have been served while table 0 was not.
+            if has_cache && found.as_ref().is_err_and(|said| said.contains("lacks the table 0")) {
+                continue;
+            }
             found
                 .and_then(|found| bank::are_whole(&found))
                 .unwrap_or_else(|why| panic!("a moment is not restored whole\n{place} {at}: {why}"));

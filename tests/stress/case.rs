@@ -71,6 +71,16 @@ pub enum Fault {
     Wipe(usize),
     /// One of its files with this extension is damaged, at a place that the number chooses.
     Damage(usize, String, u64),
+    /// Its directory is copied, for `GoBack`.
+    Snapshot(usize),
+    /// It is killed, and gets its last snapshot back. Its machine does not reboot.
+    GoBack(usize),
+    /// It is killed, and the newest records of one of its logs are gone although they were synced. The number chooses.
+    LoseTail(usize, u64),
+    /// Until the faults end, it stands still for so many milliseconds at a time, and runs for a tenth of that.
+    Stutter(usize, u64),
+    /// Until `Compare`, it has no free connections.
+    Crowd(usize),
     /// Both are killed, and get each other's address.
     Swap(usize, usize),
     /// An order to the simulator. The first node is on machine 1.
@@ -143,6 +153,11 @@ impl Display for Event {
             Event::Fault(Fault::Damage(node, extension, seed)) => {
                 write!(out, "damage {node} {extension} {seed}")
             }
+            Event::Fault(Fault::Snapshot(node)) => write!(out, "snapshot {node}"),
+            Event::Fault(Fault::GoBack(node)) => write!(out, "go-back {node}"),
+            Event::Fault(Fault::LoseTail(node, seed)) => write!(out, "lose-tail {node} {seed}"),
+            Event::Fault(Fault::Stutter(node, millis)) => write!(out, "stutter {node} {millis}"),
+            Event::Fault(Fault::Crowd(node)) => write!(out, "crowd {node}"),
             Event::Fault(Fault::Swap(one, other)) => write!(out, "swap {one} {other}"),
             Event::Fault(Fault::Order(order)) => write!(out, "order {order}"),
             Event::Fault(Fault::Tool(words)) => write!(out, "tool {words}"),
@@ -179,6 +194,11 @@ fn event(words: &[&str]) -> Option<Event> {
         ["damage", node, extension @ ("sst" | "log"), seed] => {
             Fault::Damage(node.parse().ok()?, (*extension).into(), seed.parse().ok()?)
         }
+        ["snapshot", node] => Fault::Snapshot(node.parse().ok()?),
+        ["go-back", node] => Fault::GoBack(node.parse().ok()?),
+        ["lose-tail", node, seed] => Fault::LoseTail(node.parse().ok()?, seed.parse().ok()?),
+        ["stutter", node, millis] => Fault::Stutter(node.parse().ok()?, millis.parse().ok()?),
+        ["crowd", node] => Fault::Crowd(node.parse().ok()?),
         ["swap", one, other] => Fault::Swap(one.parse().ok()?, other.parse().ok()?),
         ["order", words @ ..] => Fault::Order(words.join(" ")),
         ["tool", words @ ..] => Fault::Tool(words.join(" ")),

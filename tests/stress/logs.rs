@@ -1,7 +1,7 @@
 //! What the nodes' logs tell while a case runs: the states that they reach, their panics, and whether they agree.
 
 use crate::acknowledged::Acknowledged;
-use crate::message;
+use crate::{age, message};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -18,6 +18,8 @@ pub struct Logs {
     pub acknowledged: Acknowledged,
     /// How often a node has logged a subject of `agreed!` that another one had logged before.
     pub comparisons: usize,
+    /// For `age::check_copies`.
+    pub copied: Option<(usize, String)>,
     /// By node.
     bytes_read: BTreeMap<usize, u64>,
     /// By the subject of `agreed!`: its value, and the node that has logged it first.
@@ -42,6 +44,9 @@ impl Logs {
         }
         for line in text.lines() {
             self.acknowledged.note(line, node);
+            if age::is_copied(line) {
+                self.copied.get_or_insert((event, line.into()));
+            }
             match line.split_once(" agreed: ").and_then(|(_, rest)| rest.split_once(" = ")) {
                 Some((subject, value)) => self.compare(subject, value, node),
                 None => self.reached.extend(message::of(line).map(|message| (message, (event, node)))),

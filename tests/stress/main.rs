@@ -2,7 +2,9 @@
 //! simulator. `docs/testing.md` describes it.
 
 mod acknowledged;
+mod age;
 mod backups;
+mod bad_nodes;
 mod bank;
 mod case;
 mod clients;
@@ -30,6 +32,8 @@ use case::{Case, Event, Fault};
 use haypile_tests::harness::Options;
 use haypile_tests::repository;
 use plan::{Catalog, bank_case_of, case_of};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use run::{Report, run};
 use search::Search;
 use std::fs;
@@ -96,6 +100,7 @@ fn faults_of(case: &Case) -> usize {
             Fault::Wait(_)
             | Fault::Await(..)
             | Fault::Start(_)
+            | Fault::Snapshot(_)
             | Fault::Transfers
             | Fault::Without(_)
             | Fault::Compare,
@@ -248,6 +253,28 @@ fn a_cluster_is_backed_up_and_archived_through_faults() {
         let mut case = bank_case_of(number("HAYPILE_SEED").unwrap_or(2), 8, &Catalog::read());
         plan::add_backups(&mut case);
         must_pass("backups", &case);
+    }
+}
+
+#[test]
+fn a_cluster_with_a_cache_is_archived_through_faults() {
+    if can_simulate() {
+        let mut case = bank_case_of(number("HAYPILE_SEED").unwrap_or(4), 6, &Catalog::read());
+        plan::add_backups(&mut case);
+        case.settings.push("cache".into());
+        must_pass("cache", &case);
+    }
+}
+
+#[test]
+fn an_aged_cluster_gets_over_bad_nodes_through_faults() {
+    if can_simulate() {
+        let seed = number("HAYPILE_SEED").unwrap_or(6);
+        let (mut case, rng) = (bank_case_of(seed, 0, &Catalog::read()), &mut StdRng::seed_from_u64(seed));
+        case.nodes.truncate(3);
+        bad_nodes::KINDS.iter().rev().for_each(|kind| bad_nodes::add(&mut case, kind, rng));
+        age::add(&mut case, rng);
+        must_pass("bad nodes", &case.to_string().parse().unwrap());
     }
 }
 

@@ -1,14 +1,14 @@
 //! Makes a case from a seed. Each seed has only some kinds of commands and faults, so that it has many of each.
 
 use crate::case::{Case, Event, Fault, Node, Setup};
-use crate::{commands, route};
+use crate::{age, bad_nodes, commands, promises, route};
 use haypile_tests::harness::haypile_binary;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use std::process::Command;
 
-/// Lower seeds damage no files.
+/// Lower seeds damage no files, and have neither bad nodes nor aged clusters.
 pub const DAMAGE_FROM: u64 = 10_000_000_000;
 pub const SLOTS: u16 = 1024;
 const FAST_PATHS: [&str; 6] =
@@ -137,8 +137,25 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
         if seed >= DAMAGE_FROM && case.has("transactions") && rng.random_bool(0.5) {
             add_backups(&mut case);
         }
+        if seed >= DAMAGE_FROM && setup == Cluster && !case.has("earlier-version") {
+            add_tables_and_bad_nodes(&mut case, &mut rng);
+        }
     }
     case
+}
+
+fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
+    if case.has("backups") && !case.has("damage") && rng.random() {
+        case.settings.push("cache".into());
+    } else {
+        let count = rng.random_range(0..=2);
+        for kind in bad_nodes::KINDS.choose_multiple(rng, count) {
+            bad_nodes::add(case, kind, rng);
+        }
+    }
+    if !case.has("backups") && case.nodes.len() == promises::copies(case) && rng.random() {
+        age::add(case, rng);
+    }
 }
 
 /// Damages a file in each episode. Often its node crashes before it has noticed.

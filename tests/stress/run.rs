@@ -1,5 +1,6 @@
 //! Runs a case, in real time or in the simulator, and reports how it went.
 
+use crate::age;
 use crate::case::{Case, Event, Setup};
 use crate::logs::{Logs, Reached};
 use crate::machines::{is_simulated, machine_of};
@@ -88,13 +89,15 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
     let is_same_pipeline = |one: &Event, next: &Event| matches!((one, next), (Event::Piped(one), Event::Piped(next)) if one.connection == next.connection);
     let mut logs = Logs::default();
     // Returns whether the case goes on.
-    let mut read_logs = |world: &mut dyn World, event: usize| {
+    let read_logs = |logs: &mut Logs, world: &mut dyn World, event: usize| {
         world.nodes().iter().for_each(|node| logs.read(&node.log_path(), machine_of(node) - 1, event));
         logs.failure.is_none()
     };
     let played = catch_unwind(AssertUnwindSafe(|| {
         world.begin();
-        read_logs(world, case.events.len());
+        read_logs(&mut logs, world, case.events.len());
+        // A new table may have been copied.
+        logs.copied = None;
         for together in case.events.chunk_by(is_same_pipeline) {
             report.events += together.len();
             if let Event::Fault(_) = together[0] {
@@ -103,19 +106,20 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
                 report.logs += &format!("{time} ({since:.6} s) {}\n", together[0]);
             }
             world.play(together);
-            if matches!(together[0], Event::Fault(_)) && !read_logs(world, report.events - 1) {
+            if matches!(together[0], Event::Fault(_)) && !read_logs(&mut logs, world, report.events - 1) {
                 return;
             }
         }
         world.end();
     }));
-    read_logs(world, case.events.len());
+    read_logs(&mut logs, world, case.events.len());
     (report.reached, report.comparisons) = (logs.reached, logs.comparisons);
     report.failure = logs.failure.or(played.err().map(|panic| {
         let text = panic.downcast_ref::<&str>().map(ToString::to_string);
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
     }));
     report.failure = report.failure.or_else(|| logs.acknowledged.check(case));
+    report.failure = age::check_copies(case, logs.copied).or(report.failure);
     for node in world.nodes().iter().filter(|_| report.failure.is_some()) {
         report.logs += &format!("--- the node at port {}:\n{}", node.port(), node.log_tail_of(LOG_BYTES));
     }

@@ -1,6 +1,7 @@
 //! The setups in which faults may lose writes and leave requests unanswered. Clients work all the time, and their history is
 //! judged in the end. Faults pile up until `Fault::Compare` ends them; then the nodes must recover by themselves.
 
+use crate::bad_nodes::{self, Stutter};
 use crate::case::{Case, Event, Fault, Setup};
 use crate::clients::Clients;
 use crate::copies::{self, Moment, assert_same, lasting};
@@ -10,14 +11,17 @@ use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
 use crate::route::{Command, Connection, Route, SLOTS, ask};
 use crate::run::World;
-use crate::{backups, bank};
+use crate::{age, backups, bank};
 use haypile_tests::args;
-use haypile_tests::harness::{Server, Value};
+use haypile_tests::harness::{Client, Server, Value};
 use haypile_tests::nodes::{caught_up, cluster, eventually};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
+
+/// Shorter than a stutter, and longer than the moments between two.
+const QUICK: Duration = Duration::from_millis(500);
 
 pub struct Service {
     case: Case,
@@ -34,6 +38,9 @@ pub struct Service {
     demotions: Vec<(u16, Instant)>,
     stopping: BTreeSet<usize>,
     swapped: Option<(usize, usize)>,
+    stutters: Vec<Stutter>,
+    /// The nodes without free connections, each with its only one.
+    crowded: BTreeMap<usize, Client>,
     /// Moves and tools that run meanwhile.
     jobs: Vec<JoinHandle<()>>,
     moment: Option<Moment>,
@@ -91,6 +98,13 @@ impl World for Service {
         }
         self.follow_roles();
         self.await_recovery();
+        for (setting, table) in
+            [("aged", "quiet --slots 12 --consistency majority"), ("cache", "cache --slots 12 --copies 1")]
+        {
+            if self.case.has(setting) {
+                age::add_table(&self.url, &self.clients.route().clone(), table);
+            }
+        }
         self.clients.fill();
         self.compare();
         self.clients.start(self.case.clients);
@@ -125,6 +139,11 @@ impl World for Service {
             }
             Fault::Damage(node, ref extension, seed) => self.damage(node, extension, seed),
             Fault::Wipe(node) => self.wipe(node),
+            Fault::Snapshot(_)
+            | Fault::GoBack(_)
+            | Fault::LoseTail(..)
+            | Fault::Stutter(..)
+            | Fault::Crowd(_) => self.make_bad(fault),
             Fault::Swap(one, other) if one != other && self.swapped.is_none() => {
                 self.swap(one, other);
                 self.swapped = Some((one, other));
@@ -183,7 +202,10 @@ impl World for Service {
         self.compare_copies();
         if self.case.has("backups") {
             let route = self.clients.route().clone();
-            backups::check(&self.nodes[0], &self.url, &route);
+            backups::check(&self.nodes[0], &self.url, &route, self.case.has("cache"));
+        }
+        if self.case.has("aged") {
+            age::check_keys(&self.clients.route().clone());
         }
         if self.case.has("archive") {
             copies::check_archive(&mut self.nodes[self.primary], moment);
@@ -235,7 +257,7 @@ impl Service {
             busy_until: Some(Instant::now()),
             ..Route::default()
         };
-        let (episodes, stopping, jobs) = Default::default();
+        let (episodes, stopping, stutters, crowded, jobs) = Default::default();
         let (case, clients, troubles) = (case.clone(), Clients::new(route), Troubles::new(0));
         Service {
             case,
@@ -249,6 +271,8 @@ impl Service {
             demotions: Vec::new(),
             stopping,
             swapped: None,
+            stutters,
+            crowded,
             jobs,
             moment: None,
             has_moment: true,
@@ -300,7 +324,9 @@ impl Service {
     /// Whether the other nodes have all that this one has promised to keep. Only one copy may be lost at a time.
     fn is_spare(&self, node: usize) -> bool {
         let is_spare = match self.case.setup {
-            Setup::Cluster => promises::copies(&self.case) == 3 && self.swapped.is_none(),
+            Setup::Cluster => {
+                promises::copies(&self.case) == 3 && self.swapped.is_none() && !self.case.has("cache")
+            }
             _ => {
                 self.case.setup == Setup::Replicas
                     && ![self.primary, self.troubles.first_primary].contains(&node)
@@ -333,6 +359,29 @@ impl Service {
             crate::machines::order(&format!("power-cut {}", node + 1));
             self.trouble(node).end();
             std::fs::remove_dir_all(self.nodes[node].data_dir()).unwrap();
+        }
+    }
+
+    fn make_bad(&mut self, fault: &Fault) {
+        match *fault {
+            Fault::Snapshot(node) => bad_nodes::snapshot(&self.nodes[node]),
+            Fault::GoBack(node) | Fault::LoseTail(node, _) if self.is_spare(node) => {
+                (self.troubles.has_wiped, self.troubles.has_full_sync) = (true, true);
+                self.trouble(node).end();
+                match *fault {
+                    Fault::LoseTail(_, seed) => bad_nodes::lose_tail(&self.nodes[node], seed),
+                    _ => bad_nodes::go_back(&self.nodes[node]),
+                }
+            }
+            Fault::Stutter(node, millis) => {
+                self.order(&format!("pause {}", node + 1));
+                self.stutters.push(Stutter::begin(node + 1, Duration::from_millis(millis)));
+            }
+            Fault::Crowd(node) if self.troubles.is_empty() => {
+                let only = bad_nodes::crowd(self.trouble(node));
+                self.crowded.extend(only.map(|client| (node, client)));
+            }
+            _ => {}
         }
     }
 
@@ -399,6 +448,7 @@ impl Service {
     }
 
     fn repair_machines(&mut self) {
+        self.stutters.clear();
         self.troubles.repairs.push(Instant::now());
         self.troubles.machines.repair([].into_iter());
     }
@@ -437,6 +487,9 @@ impl Service {
         }
         let demoted = self.demote_others();
         self.troubles.machines.repair(self.nodes.iter_mut());
+        for (node, _only) in std::mem::take(&mut self.crowded) {
+            recovers("an administrator gets in", || bad_nodes::make_room(&self.nodes[node]));
+        }
         for (address, command) in demoted {
             recovers("a node follows", || ask(address, &command).map(drop));
         }
@@ -468,14 +521,23 @@ impl Service {
         }
     }
 
-    /// Until all other nodes write every slot, and no transaction holds a key.
+    /// Until all other nodes write every slot without waiting, and no transaction holds a key.
     fn await_others(&self, failed: usize) {
         let route = self.clients.route().clone();
         let accounts = bank::opening().map(|command| args!["TYPE", command[1]]);
         let reads = self.clients.keys().into_iter().map(|key| args!["TYPE", key]).chain(accounts);
         let commands: Vec<_> = self.probes.iter().map(|key| args!["INCR", key]).chain(reads).collect();
         for node in (0..self.nodes.len()).filter(|node| *node != failed) {
-            recovers("the others serve without a node", || call(&route, node, &commands).map(drop));
+            let call_quickly = || {
+                let began = Instant::now();
+                call(&route, node, &commands)?;
+                if began.elapsed() < QUICK { Ok(()) } else { Err(format!("it takes {:?}", began.elapsed())) }
+            };
+            // A node that stutters is quick at times.
+            let calls = if self.stutters.is_empty() { 1 } else { 3 };
+            recovers("the others serve without a node", || {
+                (0..calls).try_for_each(|_| call_quickly().map(|()| sleep(QUICK)))
+            });
         }
     }
 

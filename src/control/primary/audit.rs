@@ -1,13 +1,14 @@
-//! Under `HAYPILE_KNOBS`, logs what the stress test compares across nodes: that equal positions mean equal records, and
-//! that no acknowledged record is truncated (`tests/stress/acknowledged.rs`).
+//! Under `HAYPILE_KNOBS`, logs what the stress test compares across nodes: that equal positions mean equal records, that
+//! no acknowledged record is truncated (`tests/stress/acknowledged.rs`), and that no slot is copied needlessly.
 
 use crate::common::cores::Cores;
 use bytes::Bytes;
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, set};
 use haypile_base::{agreed, knobs};
 use haypile_replication::protocol::history::DroppedTail;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_replication::protocol::primary::LogRecord;
+use haypile_replication::protocol::rewind_keys::Rewind;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, origin};
 use std::collections::{BTreeMap, VecDeque};
@@ -66,6 +67,15 @@ pub fn log_truncated(tails: &[DroppedTail]) {
     let dropped = tails.iter().filter(|tail| tail.fork.at.is_some() && tail.fork.behind < tail.has.index);
     if knobs::are_on() {
         log("truncated", dropped.map(|tail| ((tail.slot, tail.has.term), tail.fork.behind + 1)).collect());
+    }
+}
+
+/// Logs the slots that are sent whole.
+pub fn log_copied(slots: &[SlotName], rewinds: &[Rewind]) {
+    if knobs::are_on() {
+        let whole =
+            set::without(&set::of(slots.iter().copied()), &set::of(rewinds.iter().map(|rewind| rewind.slot)));
+        tracing::info!("copied: {}", set::shown_all(&whole));
     }
 }
 

@@ -391,6 +391,7 @@ impl ReplicaLink {
             }
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
+                super::audit::log_copied(&slots, &rewinds);
                 let openings = self.context.cores.openings.get();
                 self.wanted.insert(shard, CopyWanted { slots, rewinds, openings, are_new });
                 self.prepare_copy(shard);

@@ -95,6 +95,28 @@ pub fn allocated(file: &Metadata) -> u64 {
     file.blocks() * SECTOR as u64
 }
 
+/// Copies a directory. Runs of zeros become holes, since most of a new log is that.
+pub fn snapshot(from: &Path, to: &Path) -> io::Result<()> {
+    const RUN: u64 = 16 * PAGE;
+    if from.is_dir() {
+        fs::create_dir(to)?;
+        let mut names =
+            fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+        names.sort();
+        return names.iter().try_for_each(|name| snapshot(&from.join(name), &to.join(name)));
+    }
+    let (file, copy) = (File::open(from)?, File::create(to)?);
+    let (len, zeros, mut bytes) = (file.metadata()?.len(), vec![0; RUN as usize], vec![0; RUN as usize]);
+    for offset in (0..len).step_by(RUN as usize) {
+        let run = &mut bytes[..RUN.min(len - offset) as usize];
+        file.read_exact_at(run, offset)?;
+        if *run != zeros[..run.len()] {
+            copy.write_all_at(run, offset)?;
+        }
+    }
+    copy.set_len(len)
+}
+
 impl Disk {
     /// Takes what a file needs to have room up to `end`. If that is too much, returns how far it can get.
     pub fn allocate(&mut self, file: &Metadata, end: u64) -> u64 {
@@ -156,6 +178,11 @@ impl Disk {
         if unsynced.pages.is_empty() {
             self.unsynced.remove(&file.ino());
         }
+    }
+
+    pub fn sync_all(&mut self) {
+        self.unsynced.clear();
+        self.names.clear();
     }
 
     /// Changes what is on the disk, and in the cache too. Does nothing where the file has no synced page.

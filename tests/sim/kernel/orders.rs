@@ -13,6 +13,8 @@
 //! | `slow M MILLISECONDS` | Each sync takes so much longer. |
 //! | `starve M MILLISECONDS` | About a quarter of its threads go on up to so much too late after each wait, as when CPUs are scarce. 0 ends that. |
 //! | `flip M FILE OFFSET`, `zero M FILE OFFSET` | A bit of that byte flips, or its block of 4 KiB becomes zeroes, if that is synced. |
+//! | `sync M` | All that it has written is on its disk. |
+//! | `snapshot M DIRECTORY COPY` | The directory is copied between two of its calls. |
 //! | `step M MILLISECONDS` | Its wall clock jumps, also back. |
 //! | `wobble M MILLISECONDS` | Its wall clock jumps back and forth by so much, several times a millisecond. 0 ends that. |
 //! | `drift M MILLIONTHS` | Its clocks are so much too fast, or too slow. |
@@ -20,7 +22,7 @@
 //! | `spare M` | Takes `aim` back. |
 //! | `await M MILLISECONDS [MESSAGE]` | Returns when M logs that message, or after so long. Without one, a few random messages end the wait, and the others the likelier the rarer they are. M may be 0, for the rare messages of all machines. |
 
-use super::disk::Harm;
+use super::disk::{Harm, snapshot};
 use super::machine::{Aim, Effect, Flaky, Machine, Starving, Target};
 use super::state::{Caller, Kernel, MILLISECOND, Outcome, SECOND, Wait};
 
@@ -71,6 +73,8 @@ impl Kernel {
                 let harm = if *verb == "flip" { Harm::Flip(self.rng.u8(..8)) } else { Harm::Zero };
                 it.disk.damage(file.as_ref(), offset.parse().ok()?, harm).ok()?;
             }
+            ("sync", []) => it.disk.sync_all(),
+            ("snapshot", [directory, copy]) => snapshot(directory.as_ref(), copy.as_ref()).ok()?,
             ("empty", []) => it.disk.room = None,
             ("slow", [time]) => it.slowness = time.parse::<u64>().ok()? * MILLISECOND,
             ("starve", ["0"]) => it.starving = None,
