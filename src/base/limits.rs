@@ -341,6 +341,9 @@ pub const OPENINGS_PER_SLOT_MAX: usize = 4;
 /// confirm what it has. The nodes of a cluster seldom start at the same moment.
 #[doc(hidden)]
 pub const RESTART_WAIT_MS: u64 = 10_000;
+/// Internal: how long a node with a shard that cannot be opened waits for a node with another copy to start.
+#[doc(hidden)]
+pub const OTHER_COPY_WAIT: Duration = Duration::from_secs(30);
 /// Internal: the most connections beyond `maxclients` that a core keeps until they show whose they are, and for how
 /// long they may be idle.
 #[doc(hidden)]

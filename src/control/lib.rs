@@ -170,4 +170,6 @@ mod slots;
 pub mod thread;
 
 pub use cluster::recall_shared_state;
+#[doc(hidden)]
+pub use cluster::state_file::other_members;
 pub use cluster::state_file::slots_without_other_copy;

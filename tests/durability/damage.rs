@@ -2,6 +2,7 @@
 //! Replicas copy what cannot be read.
 
 mod logs;
+mod stores;
 
 use haypile_tests::args;
 use haypile_tests::harness::{Options, Server, Value, installed};

@@ -1,10 +1,12 @@
 //! A primary that recovers lost records from a replica must get whole transactions of its own history, and nothing else.
 
-use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::power::{Files, files, log_dir, put_back};
 use haypile_tests::nodes::{assert_same, caught_up, eventually, replicate};
+use haypile_tests::old::succeeds;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 /// The logs of a node at a moment at which they are synced.
 pub struct OnDisk(Vec<(PathBuf, Files)>);
@@ -122,6 +124,30 @@ fn a_crash_during_the_recovery_loses_nothing_that_the_replica_has_confirmed() {
     eventually("it has noted its term", || has_noted() || primary.log_tail().contains("not asked"));
     primary.kill9();
     replica.signal("CONT");
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["second", "confirmed"]);
+    assert_same(&replica, &primary);
+}
+
+#[test]
+fn a_primary_on_an_older_copy_of_its_stopped_directory_gets_the_newer_writes_back() {
+    let (mut primary, replica) = nodes("MSET {low} first {red} first");
+    primary.terminate();
+    let older = primary.data_dir().with_file_name("older");
+    assert!(Command::new("cp").arg("-a").args([&primary.data_dir(), &older]).status().unwrap().success());
+    primary.restart();
+    write_to_both(&primary, &["MSET {low} second {red} second", "SET {red} confirmed"]);
+    eventually("it follows", || caught_up(&replica, &primary));
+    primary.terminate();
+    fs::remove_dir_all(primary.data_dir()).unwrap();
+    fs::rename(older, primary.data_dir()).unwrap();
+    // A tool takes the directory as it is.
+    let file = primary.data_dir().with_file_name("export.rdb");
+    succeeds(
+        Command::new(haypile_binary()).arg("export").arg(&file).arg("--data-dir").arg(primary.data_dir()),
+    );
+    let exported = String::from_utf8_lossy(&fs::read(file).unwrap()).into_owned();
+    assert!(exported.contains("first") && !exported.contains("second"));
     primary.restart();
     assert_eq!(after_recovery(&primary), ["second", "confirmed"]);
     assert_same(&replica, &primary);

@@ -5,7 +5,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{at_path, if_there};
 use haypile_cluster::entries::{from_json, to_json};
-use haypile_cluster::map::{Map, all_as_text, as_text};
+use haypile_cluster::map::{Map, ReplicaGroup, all_as_text, as_text};
 use haypile_cluster::member::VoteRequest;
 use haypile_engine::routing::cluster_view::ClientPorts;
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,23 @@ pub fn slots_without_other_copy(data_dir: &Path, id: &str) -> Result<Option<Tabl
     let Some(map) = read(&path(data_dir))?.map else { return Ok(None) };
     let alone = map.groups().filter(|(group, _)| group.members == [id]);
     Ok(Some(set::of(alone.flat_map(|(group, slots)| slots.iter().map(|slot| (group.table, *slot))))))
+}
+
+/// Internal: for each replica group in which the node with this id has any of these slots by its last map, the addresses
+/// of the other members, by their ids. None if it has no map.
+#[doc(hidden)]
+pub fn other_members(
+    data_dir: &Path,
+    id: &str,
+    slots: &SlotSet,
+) -> Result<Option<Vec<BTreeMap<String, String>>>, String> {
+    let ClusterFile { map, nodes, .. } = read(&path(data_dir))?;
+    let others = |group: &ReplicaGroup| {
+        let others = nodes.iter().filter(|(other, _)| *other != id && group.has(other));
+        others.map(|(other, address)| (other.clone(), address.clone())).collect()
+    };
+    let is_here = |(group, its): &(&ReplicaGroup, &SlotSet)| group.has(id) && !its.is_disjoint(slots);
+    Ok(map.map(|map| map.groups().filter(is_here).map(|(group, _)| others(group)).collect()))
 }
 
 /// The file is on disk when this returns.

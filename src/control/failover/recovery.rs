@@ -1,5 +1,5 @@
-//! After an unclean stop, recovers from the replicas the records that this primary has lost in a power
-//! failure.
+//! At a start, recovers from the replicas the records that this primary has lost: in a power failure, with the end of a
+//! log, or because its directory is an older copy.
 //!
 //! A replica that connected too early would drop the records that this node lacks, and a client could write
 //! something else in their place. So both get LOADING while this node briefly replicates from each of its
@@ -69,13 +69,14 @@ impl Recovery<'_> {
     pub async fn run(&self, left: Left) {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
         tracing::info!(replicas = left.followers.len(), "asking replicas for records that were lost here");
-        let mut terms = self.last_terms(left.unserved_terms).await;
+        let mut terms = self.last_terms(left.unserved_terms.clone()).await;
         terms.extend(left.lost.iter().map(|shard| (*shard, None)));
-        let (mut waiting, mut taken) = (left.followers, false);
+        let mut taken = left.set_aside && self.recover_set_aside(&left, &terms).await;
+        let mut waiting = left.followers.clone();
         while !waiting.is_empty() {
             let mut failed = Vec::new();
             for replica in waiting {
-                let took = self.recover_from(&replica, &terms).await;
+                let took = self.recover_from(&replica, &terms, left.stopped).await;
                 if std::mem::replace(&mut offset, self.cores.offset()) != offset {
                     moved_at = Instant::now();
                 }
@@ -85,7 +86,12 @@ impl Recovery<'_> {
                         failed.push(replica)
                     }
                     Err(why) => {
-                        tracing::warn!(%replica, why, "not asked: the last writes are lost if only this replica has them");
+                        match left.stopped {
+                            true => tracing::info!(%replica, why, "not asked"),
+                            false => {
+                                tracing::warn!(%replica, why, "not asked: the last writes are lost if only this replica has them")
+                            }
+                        }
                         // The next start must not prefer its records to what is written from now on.
                         self.replicas.listed.remove(&replica).await;
                     }
@@ -114,6 +120,37 @@ impl Recovery<'_> {
         self.replicas.note_left();
     }
 
+    /// Waits for however long it takes until some replica has sent the shards that were set aside, since they would
+    /// otherwise be served empty. Returns whether it had any records.
+    async fn recover_set_aside(&self, left: &Left, terms: &LastTerms) -> bool {
+        let mut reasons = BTreeMap::new();
+        loop {
+            for replica in &left.followers {
+                let take = async {
+                    let answer =
+                        self.ask_soon(replica).await?.ok_or("it is no replica of this node any more")?;
+                    if answer.incomplete.concerns(None) {
+                        return Err("it is in a full sync".into());
+                    }
+                    self.take(replica, &self.choose(answer, terms).await.0).await
+                };
+                match take.await {
+                    Ok(took) => return took,
+                    Err(why) if reasons.insert(replica, why.clone()).as_ref() == Some(&why) => {}
+                    Err(why) => {
+                        tracing::error!(%replica, why, "clients get LOADING until a replica has sent the shards that were set aside. To go on without their keys, stop this node and delete its file `followers`")
+                    }
+                }
+            }
+            sleep(ANSWER_WAIT).await;
+        }
+    }
+
+    async fn ask_soon(&self, replica: &Peer) -> Result<Option<Answer>, String> {
+        let asked = timeout(ANSWER_WAIT, self.ask(replica)).await;
+        asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())
+    }
+
     /// How long to wait for a replica that has sent no records. One that still responds is only slow, and may
     /// have what was lost here.
     async fn wait_limit(&self, replica: &Peer) -> Duration {
@@ -127,11 +164,18 @@ impl Recovery<'_> {
     }
 
     /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
-    async fn recover_from(&self, replica: &Peer, terms: &LastTerms) -> Result<bool, String> {
-        let asked = timeout(ANSWER_WAIT, self.ask(replica)).await;
-        let answer = asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
-        let (theirs, takes_all) = match answer {
-            Some(answer) => self.choose(answer, terms).await,
+    async fn recover_from(
+        &self,
+        replica: &Peer,
+        terms: &LastTerms,
+        has_stopped: bool,
+    ) -> Result<bool, String> {
+        // In sharding mode a replica does not say whom it has followed, and a clean stop may have been for a failover.
+        let may_be_sure = !has_stopped || self.cores.node.assigned().is_none();
+        let (theirs, takes_all) = match self.ask_soon(replica).await? {
+            Some(answer) => {
+                self.choose(Answer { is_sure: answer.is_sure && may_be_sure, ..answer }, terms).await
+            }
             None => (Vec::new(), false),
         };
         let took = self.take(replica, &theirs).await?;

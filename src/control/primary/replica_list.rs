@@ -1,5 +1,5 @@
 //! The file `followers` of the data directory: the replicas that may have records which this node has not
-//! synced. After a power failure this node recovers those records from them (`failover::recovery`).
+//! synced. At its next start this node recovers those records from them (`failover::recovery`).
 //!
 //! A replica is listed before any client learns that it has a write, and stays listed until this node has
 //! synced everything that the replica has. It is not listed while it has records of another history.
@@ -30,13 +30,15 @@ struct ListFile {
     /// The boot id of the machine when the file was written.
     boot: String,
     followers: Vec<String>,
-    /// The node has shut down cleanly. The list is kept only in case one of its disks is given up.
+    /// The node has shut down cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stopped: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     lost: BTreeSet<u16>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unserved_terms: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    set_aside: bool,
 }
 
 impl ListFile {
@@ -57,6 +59,13 @@ pub struct Left {
     /// The terms of earlier starts that ended before they served clients. Their records are participant records that
     /// were logged again, so the node has not gone on without what it had lost.
     pub unserved_terms: BTreeSet<u64>,
+    /// Internal: the node has shut down cleanly. It lacks records only if its files have lost them since, or are an older
+    /// copy.
+    #[doc(hidden)]
+    pub stopped: bool,
+    /// Internal: no operator has given up the shards in `lost`, so they must come back from some replica.
+    #[doc(hidden)]
+    pub set_aside: bool,
 }
 
 /// The listed replicas, as the file has them.
@@ -67,9 +76,11 @@ pub struct ReplicaList {
     left: RefCell<Option<Vec<(ShardId, Lsn)>>>,
     /// `Left::lost`, until the replicas were asked.
     lost: RefCell<BTreeSet<ShardId>>,
-    /// The same for `Left::unserved_terms` and `Left::rebooted`.
+    /// The same for `Left::unserved_terms`, `Left::rebooted`, `Left::stopped` and `Left::set_aside`.
     unserved_terms: RefCell<BTreeSet<u64>>,
     has_rebooted: Cell<bool>,
+    has_stopped: Cell<bool>,
+    set_aside: Cell<bool>,
 }
 
 fn read_file(data_dir: &Path) -> io::Result<Option<ListFile>> {
@@ -80,16 +91,18 @@ fn read_file(data_dir: &Path) -> io::Result<Option<ListFile>> {
     }
 }
 
-/// Reads the list that the last process left. It is empty after a clean shutdown.
+/// Reads the list that the last process left.
 pub fn read(data_dir: &Path) -> Left {
     let stored = read_file(data_dir).unwrap_or_else(|error| {
         let file = path(data_dir);
         tracing::error!(file = %file.display(), %error, "replicas are not asked for what may be lost here");
         None
     });
-    stored.filter(|stored| !stored.stopped).map_or_else(Left::default, |stored| Left {
+    stored.map_or_else(Left::default, |stored| Left {
         followers: stored.followers.iter().filter_map(|peer| Peer::parse(peer)).collect(),
-        rebooted: stored.boot != boot_id(),
+        rebooted: !stored.stopped && stored.boot != boot_id(),
+        stopped: stored.stopped,
+        set_aside: stored.set_aside && !stored.lost.is_empty(),
         lost: stored.lost.into_iter().map(ShardId).collect(),
         unserved_terms: stored.unserved_terms,
     })
@@ -102,7 +115,14 @@ pub fn note_lost(data_dir: &Path, shards: &BTreeSet<ShardId>) -> io::Result<()> 
     ListFile { stopped: false, ..stored }.write(&path(data_dir))
 }
 
-/// Takes the place of `remove` on a node with several disks.
+/// Internal: must precede `note_lost` for shards that are set aside.
+#[doc(hidden)]
+pub fn note_set_aside(data_dir: &Path) -> io::Result<()> {
+    read_file(data_dir)?
+        .map_or(Ok(()), |stored| ListFile { set_aside: true, ..stored }.write(&path(data_dir)))
+}
+
+/// Takes the place of `remove` on a primary outside a cluster, and on a node with several disks.
 pub fn note_stopped(data_dir: &Path) {
     let stopped = |stored| ListFile { stopped: true, ..stored }.write(&path(data_dir));
     if let Err(error) = read_file(data_dir).and_then(|stored| stored.map_or(Ok(()), stopped)) {
@@ -123,7 +143,7 @@ fn path(data_dir: &Path) -> PathBuf {
 
 impl ReplicaList {
     pub fn new(data_dir: &Path) -> ReplicaList {
-        let Left { followers, lost, unserved_terms, rebooted } = read(data_dir);
+        let Left { followers, lost, unserved_terms, rebooted, stopped, set_aside } = read(data_dir);
         let replicas = Mutex::new(followers.into_iter().collect());
         let (lost, unserved_terms, has_rebooted) = (lost.into(), unserved_terms.into(), rebooted.into());
         ReplicaList {
@@ -133,6 +153,8 @@ impl ReplicaList {
             lost,
             unserved_terms,
             has_rebooted,
+            has_stopped: stopped.into(),
+            set_aside: set_aside.into(),
         }
     }
 
@@ -143,6 +165,7 @@ impl ReplicaList {
             boot: if self.has_rebooted.get() { "earlier".into() } else { boot_id() },
             followers: replicas.iter().map(ToString::to_string).collect(),
             stopped: false,
+            set_aside: self.set_aside.get(),
             lost: self.lost.borrow().iter().map(|shard| shard.0).collect(),
             unserved_terms: self.unserved_terms.borrow().clone(),
         };
@@ -172,7 +195,8 @@ impl ReplicaList {
         let listed = self.replicas.lock().await;
         let (lost, unserved_terms) = (self.lost.take(), self.unserved_terms.take());
         self.has_rebooted.set(false);
-        if !lost.is_empty() || !unserved_terms.is_empty() {
+        self.set_aside.set(false);
+        if self.has_stopped.take() || !lost.is_empty() || !unserved_terms.is_empty() {
             self.write(&listed).await;
         }
     }

@@ -2,7 +2,7 @@
 //! directory that no server uses.
 
 use super::datadir::DataDir;
-use super::{backend, log, start};
+use super::{Purpose, backend, log, start};
 use haypile_base::config::Config;
 use haypile_base::slot::SlotHash;
 use haypile_control::primary::replica_list;
@@ -39,7 +39,7 @@ pub fn with_node<R: Send + 'static>(
     backend::settle(&mut loaded.config)?;
     let worker = thread::Builder::new().name("work".into()).spawn(move || work(access));
     let worker = worker.map_err(|error| format!("starting a thread: {error}"))?;
-    start::serve(loaded, level).map_err(|fault| fault.to_string())?;
+    start::serve(loaded, level, Purpose::Tool).map_err(|fault| fault.to_string())?;
     worker.join().map_err(|_| "the work has failed".to_owned())?
 }
 
@@ -57,7 +57,8 @@ fn flags(dir: &Path, access: &Access) -> Result<Vec<OsString>, String> {
         // The highest number of databases, because the directory may have keys in any of them.
         flag("--databases", "16384");
         let there = DataDir::existing(dir).map_err(|fault| fault.to_string())?;
-        if !replica_list::read(dir).followers.is_empty() {
+        let left = replica_list::read(dir);
+        if !left.stopped && !left.followers.is_empty() {
             return Err(format!(
                 "{}: its server was not shut down cleanly, and replicas may have what it has lost: start it first",
                 dir.display()

@@ -69,25 +69,21 @@ pub(crate) fn finish_replacing(data: &DataDir) -> Result<(), Fault> {
     finished.map_err(|error| Fault::new("replacing a damaged log", error))
 }
 
-/// Called when recovery has failed with `fault`. Succeeds if it has replaced damaged logs, so that recovery can be tried
-/// again.
-pub(super) fn replace(config: &Config, data: &DataDir, fault: Fault) -> Result<(), Fault> {
+/// Called when recovery has failed. Returns whether it has replaced damaged logs, so that recovery can be tried again.
+pub(super) fn replace(config: &Config, data: &DataDir) -> Result<bool, Fault> {
     // Recovery reports whatever else is wrong.
     let logs = data.placement.shards().filter_map(|shard| ShardLog::open(data, shard).ok());
     let damage = |log: &ShardLog| log.read().err().filter(|error| matches!(error, LogError::Damage { .. }));
     let damaged: Vec<_> = logs.filter_map(|log| Some((damage(&log)?, log))).collect();
-    if damaged.is_empty() {
-        return Err(fault);
-    }
-    for (damage, log) in damaged {
+    for (damage, log) in &damaged {
         let shard = log.log.shard.0;
-        let kept = replace_if_copied(config, data, &log).map_err(|why| {
+        let kept = replace_if_copied(config, data, log).map_err(|why| {
             Fault::new(format!("reading the log of shard {shard}"), format!("{damage}. {why}"))
         })?;
         sometimes!(DamagedLogReplaced);
         tracing::error!(shard, %damage, kept = %kept.display(), "a damaged log is replaced: the data files or other copies have what it has lost");
     }
-    Ok(())
+    Ok(!damaged.is_empty())
 }
 
 fn replace_if_copied(config: &Config, data: &DataDir, log: &ShardLog) -> Result<PathBuf, Box<dyn Error>> {

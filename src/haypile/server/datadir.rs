@@ -147,12 +147,7 @@ impl DataDir {
         if identity.format < FORMAT_WITH_DISKS {
             return Err(refused("it has no disk but its data directory"));
         }
-        let prepare = |shards: &BTreeSet<ShardId>| {
-            replica_list::note_lost(path, shards)
-                .map_err(|error| format!("the list of replicas: {error}"))?;
-            lost_slots::add(path, &shards.iter().flat_map(|shard| placement.slots_of(*shard)).collect())?;
-            ship::close(path)
-        };
+        let prepare = |shards: &BTreeSet<ShardId>| note_lost(path, &placement, shards);
         let shards = disks::forget(path, (&identity.id, identity.shards), disk, prepare)
             .map_err(|why| refused(&why))?;
         let slots = shards.iter().map(|shard| placement.slots_of(*shard).len()).sum();
@@ -161,6 +156,11 @@ impl DataDir {
 
     pub fn shard(&self, shard: u16) -> PathBuf {
         self.disks.shard_dir(ShardId(shard))
+    }
+
+    /// The shards that may have had keys, and lack this file.
+    pub(super) fn shards_without(&self, name: &str) -> Result<Vec<ShardId>, Fault> {
+        shards_without(&self.disks, &self.placement, name)
     }
 
     /// Whether no shard has been opened yet.
@@ -230,6 +230,17 @@ impl DataDir {
     }
 }
 
+/// Must precede having these shards begin empty.
+pub(super) fn note_lost(
+    path: &Path,
+    placement: &Placement,
+    shards: &BTreeSet<ShardId>,
+) -> Result<(), String> {
+    replica_list::note_lost(path, shards).map_err(|error| format!("the list of replicas: {error}"))?;
+    lost_slots::add(path, &shards.iter().flat_map(|shard| placement.slots_of(*shard)).collect())?;
+    ship::close(path)
+}
+
 /// Whether a server may have served clients from this directory. Before it does, every shard gets its first log
 /// segment. Earlier starts may have failed or been killed before that.
 fn has_run(disks: &Disks, shards: u16) -> io::Result<bool> {
@@ -266,19 +277,22 @@ fn open_disks(path: &Path, identity: &Identity, dirs: &[PathBuf]) -> Result<Arc<
         .map(Arc::new)
 }
 
-/// Refuses a shard whose directory is missing or empty, such as a mount point with nothing mounted: it would begin anew
-/// without its keys. That cannot be an interrupted start, since a first start opens all stores before any log, and a
-/// shard that was added later has no slots before it has run.
-fn refuse_missing_shards(disks: &Disks, placement: &Placement) -> Result<(), Fault> {
-    let path = disks.data_dir();
+/// The shards that may have had keys, and lack this file. That cannot be an interrupted start, since a first start opens
+/// all stores before any log, and a shard that was added later has no slots before it has run.
+fn shards_without(disks: &Disks, placement: &Placement, name: &str) -> Result<Vec<ShardId>, Fault> {
     let has_run = has_run(disks, placement.shard_count());
-    let has_run = has_run.map_err(|error| at(path, "listing the logs", &error))?;
-    let is_missing = |shard: &ShardId| {
-        let dir = disks.shard_dir(*shard);
-        let had_keys = has_run && !placement.slots_of(*shard).is_empty() && !disks.is_lost(*shard);
-        !dir.is_dir() || had_keys && !dir.join("db/CURRENT").exists()
-    };
-    match placement.shards().find(is_missing) {
+    let has_run = has_run.map_err(|error| at(disks.data_dir(), "listing the logs", &error))?;
+    let had_keys =
+        |shard: &ShardId| has_run && !placement.slots_of(*shard).is_empty() && !disks.is_lost(*shard);
+    let lacks = |shard: &ShardId| matches!(disks.shard_dir(*shard).join(name).try_exists(), Ok(false));
+    Ok(placement.shards().filter(had_keys).filter(lacks).collect())
+}
+
+/// Refuses a shard whose directory is missing or has no store, such as a mount point with nothing mounted: it would begin
+/// anew without its keys.
+fn refuse_missing_shards(disks: &Disks, placement: &Placement) -> Result<(), Fault> {
+    let (path, empty) = (disks.data_dir(), shards_without(disks, placement, "db")?);
+    match placement.shards().find(|shard| !disks.shard_dir(*shard).is_dir() || empty.contains(shard)) {
         None => Ok(()),
         Some(shard) => {
             let why = format!(

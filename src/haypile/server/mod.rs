@@ -6,6 +6,7 @@
 pub mod alone;
 mod backend;
 pub(crate) mod damaged_logs;
+mod damaged_stores;
 mod databases;
 pub mod datadir;
 mod disk_bound;
@@ -37,6 +38,14 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+/// Why a data directory is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Serve,
+    /// A tool reads or fills it as it is, so no other node is asked for what it lacks.
+    Tool,
+}
 
 /// Runs `haypile server` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
@@ -96,5 +105,5 @@ fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), String> {
     // never read.
     flag::register(SIGHUP, Arc::<AtomicBool>::default())
         .map_err(|error| format!("ignoring SIGHUP: {error}"))?;
-    start::serve(loaded, log_level).map_err(|fault| fault.to_string())
+    start::serve(loaded, log_level, Purpose::Serve).map_err(|fault| fault.to_string())
 }

@@ -2,11 +2,12 @@
 
 use super::datadir::{DataDir, Wanted};
 use super::pools::compaction_threads;
-use super::{damaged_logs, placing};
+use super::{Purpose, damaged_logs, damaged_stores, placing};
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
 use haypile_base::paging;
+use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::recovery::{self, Opening, ShardPlan};
 use haypile_io::runtime::priority::give_way;
@@ -57,8 +58,8 @@ fn wanted(config: &Config, cores: u16) -> Wanted {
 }
 
 /// Opens RocksDB for every shard, and examines all logs together. The shards are replayed on their cores.
-pub fn open_shards(
-    config: &Config,
+pub(super) fn open_shards(
+    (config, purpose): (&Config, Purpose),
     data: &DataDir,
     budget: &MemoryBudget,
     background_cpus: usize,
@@ -71,10 +72,17 @@ pub fn open_shards(
         config,
         placement: &data.placement,
     };
+    let open = |shard: ShardId| recovery::open_copy(&opening, shard, data.shard(shard.0)).map(drop);
+    let replace_stores = || damaged_stores::replace((config, purpose), data, open);
+    if damaged_stores::prepare(data)? {
+        replace_stores()?;
+    }
     damaged_logs::finish_replacing(data)?;
     let recover = || recovery::recover_disks(&opening, &data.disks);
-    let plans =
-        recover().or_else(|fault| damaged_logs::replace(config, data, fault).and_then(|()| recover()))?;
+    let plans = recover().or_else(|fault| {
+        let has_replaced = replace_stores()? | damaged_logs::replace(config, data)?;
+        if has_replaced { recover() } else { Err(fault) }
+    })?;
     Ok((memory, plans))
 }
 

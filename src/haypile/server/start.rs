@@ -7,7 +7,7 @@ use super::datadir::DataDir;
 use super::opening::{open_data, open_shards};
 use super::pools::Pools;
 use super::signals::{self, Starting, StopWait};
-use super::{backend, databases, disk_bound, listen, open_files, placing, reserve, users};
+use super::{Purpose, backend, databases, disk_bound, listen, open_files, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
 use crate::cluster_backup::agent::Agent;
 use haypile_base::clock::Clock;
@@ -127,7 +127,7 @@ fn abort_on_panic() {
 }
 
 /// Serves until a signal or SHUTDOWN.
-pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
+pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) -> Result<(), Fault> {
     abort_on_panic();
     let starting = Starting::new()?;
     let started_ms = Clock::system().now_ms();
@@ -151,14 +151,14 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
     let listeners = listen::on_all(&config, cores)?;
     let admin = start_admin_port(&config)?;
-    let (memory, plans) = open_shards(&config, &data, &budget, background.len())?;
+    let (memory, plans) = open_shards((&config, purpose), &data, &budget, background.len())?;
     let cluster = cluster(&config, &data)?;
     let own = cluster.as_ref().map(|(_, address)| address);
     let published = Arc::new(Published::with_disks(shard_count, data.disks.clone()));
     let common = Common {
         map: slot_map(&data, cores).assign(assignment(&config, &data, own)?).reached_at(own.cloned()),
         shared: Arc::new(Shared::new(cores, open_files::below(open_files), log_level, cluster.is_some())),
-        node: node_shared(&config, cores, &published, &data)?,
+        node: node_shared((&config, purpose), cores, &published, &data)?,
         published,
         stable_lsns: Arc::new(StableLsns::new(shard_count)),
         overview: Arc::default(),
@@ -194,7 +194,7 @@ pub fn serve(loaded: Loaded, log_level: LevelHandle) -> Result<(), Fault> {
     log_ready(&common);
     await_end(&common, started.threads, pools, replication_thread)?;
     archive.map_or(Ok(()), Shipping::end)?;
-    forget_replicas(&common);
+    note_clean_stop(&common);
     tracing::info!("stopped");
     Ok(())
 }
@@ -286,13 +286,15 @@ fn await_end(
     replication.join().map_err(|_| Fault::new("the replication thread", "panicked"))
 }
 
-/// After a clean shutdown, the next start has nothing to recover from replicas, unless a disk has failed.
-fn forget_replicas(common: &Common) {
-    let Common { published, stable_lsns, data, map, .. } = common;
+/// After a clean shutdown, the next start need not wait for replicas that are out of reach.
+fn note_clean_stop(common: &Common) {
+    let Common { published, stable_lsns, data, map, cluster, .. } = common;
     let is_on_disk = |shard| stable_lsns.upto(shard) >= published.upto(shard);
     if !published.is_loading() && data.disks.failed_count() == 0 && map.shards().all(is_on_disk) {
-        let forget = if data.disks.are_listed() { replica_list::note_stopped } else { replica_list::remove };
-        forget(&data.path);
+        match data.disks.are_listed() || cluster.is_none() && !published.is_replica() {
+            true => replica_list::note_stopped(&data.path),
+            false => replica_list::remove(&data.path),
+        }
     }
 }
 
@@ -301,7 +303,7 @@ fn slot_map(data: &DataDir, cores: u16) -> SlotMap {
 }
 
 fn node_shared(
-    config: &Arc<Config>,
+    (config, purpose): (&Arc<Config>, Purpose),
     cores: u16,
     published: &Arc<Published>,
     data: &DataDir,
@@ -329,9 +331,11 @@ fn node_shared(
         published.set_replica(true);
         let following = Some(PrimaryLinkStatus { host, port, ..PrimaryLinkStatus::default() });
         node.status.change(|status| status.following = following);
-    } else if config.cluster.is_empty() && !replica_list::read(&data.path).followers.is_empty() {
-        // The replicas may have records that this node has lost in a power failure. In a cluster, an election finds the
-        // node that has most.
+    } else if purpose == Purpose::Serve
+        && config.cluster.is_empty()
+        && !replica_list::read(&data.path).followers.is_empty()
+    {
+        // The replicas may have records that this node has lost. In a cluster, an election finds the node that has most.
         published.set_loading(true);
     }
     Ok(node)

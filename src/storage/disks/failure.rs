@@ -3,12 +3,13 @@
 //! Recovery cuts a log where it depends on a record that another log has lost. After a failure, the other shards have
 //! acknowledged writes beyond such points, and these must stay. So the failed shards are marked on disk before the others
 //! stop waiting for them, and the next start turns the marks into `disk-failure.toml`. A shard whose
-//! damaged log is replaced has lost records too, and gets a mark of another kind.
+//! damaged log is replaced has lost records too, and one whose store is set aside has lost all. Each has its own mark.
 
 use super::files;
 use super::{DataDisk, Disks};
 use crate::own_files::at;
 use haypile_base::slot::ShardId;
+use haypile_base::util::files::if_there;
 use haypile_base::util::{atomic_file, versioned};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ const FORMAT: u32 = 1;
 /// The names of marks, in front of the shard's number.
 pub(super) const FAILED: &str = "failed-shard-";
 pub(super) const REPLACED: &str = "replaced-log-";
+pub(super) const LOST: &str = "lost-shard-";
 
 /// The logs as the first start after the last failure has found them.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -104,7 +106,7 @@ impl Disks {
         self.state().failed_before.clone()
     }
 
-    /// Whether a shard's disk was given up, so that it begins empty at this start.
+    /// Whether a shard's disk was given up or its store set aside, so that it begins empty at this start.
     pub fn is_lost(&self, shard: ShardId) -> bool {
         self.state().lost.contains(&shard)
     }
@@ -130,6 +132,33 @@ impl Disks {
         atomic_file::replace(&file, &[]).map_err(at(&file))?;
         self.state().replaced_logs.insert(shard);
         Ok(())
+    }
+
+    /// Internal: before a start, has a shard begin empty, like one whose disk was given up. Returns where its files are
+    /// kept. Blocks. After a crash it must be called again for the shards of `being_set_aside`.
+    #[doc(hidden)]
+    pub fn set_aside(&self, shard: ShardId) -> Result<PathBuf, String> {
+        let mark = self.data_dir.join(format!("{LOST}{}", shard.0));
+        atomic_file::replace(&mark, &[]).map_err(at(&mark))?;
+        self.state().lost.insert(shard);
+        self.state().failed_before.insert(shard);
+        let dir = self.shard_dir(shard);
+        let kept = dir.join(format!("set-aside-{}", self.last_failure().count + 1));
+        fs::create_dir_all(&kept).map_err(at(&kept))?;
+        for name in ["log.new", "log", "db"] {
+            let (from, to) = (dir.join(name), kept.join(name));
+            // Beside one that is kept already there is only what an interrupted start has begun.
+            if !to.try_exists().map_err(at(&to))? {
+                if_there(fs::rename(&from, to)).map_err(at(&from))?;
+            }
+        }
+        files::sync_dir(&kept).and_then(|()| files::sync_dir(&dir)).map(|()| kept)
+    }
+
+    /// Internal: the shards for which no start has settled `set_aside` yet.
+    #[doc(hidden)]
+    pub fn being_set_aside(&self) -> Result<BTreeSet<ShardId>, String> {
+        marked(&self.data_dir, &[], LOST)
     }
 
     /// Whether this start must call `settle`.
@@ -159,12 +188,13 @@ impl Disks {
             state.replaced_logs.clear();
             !std::mem::take(&mut state.lost).is_empty()
         };
-        if has_lost {
+        if has_lost && self.are_listed() {
             self.change(|_| Ok(()))?;
         }
         for place in self.places() {
-            let is_mark =
-                |name: &String| marked_shard(name, FAILED).or(marked_shard(name, REPLACED)).is_some();
+            let is_mark = |name: &String| {
+                [FAILED, REPLACED, LOST].iter().any(|mark| marked_shard(name, mark).is_some())
+            };
             let marks = files::names(&place)?.into_iter().filter(is_mark);
             marks.map(|name| place.join(name)).try_for_each(|mark| files::remove(&mark))?;
             files::sync_dir(&place)?;

@@ -25,8 +25,11 @@ impl Disks {
     ) -> Result<Disks, String> {
         let last_failure = failure::read_last(data_dir)?.into();
         let replaced_logs = failure::marked(data_dir, &[], failure::REPLACED)?;
+        let mut lost = failure::marked(data_dir, &[], failure::LOST)?;
         if !is_listed {
             let single = Disks::single(data_dir, node, shards);
+            single.state().failed_before = lost.clone();
+            single.state().lost = lost;
             single.state().last_failure = last_failure;
             single.state().replaced_logs = replaced_logs;
             return Ok(single);
@@ -35,7 +38,7 @@ impl Disks {
         let find =
             |listed| find(listed, &list.disk, node, dirs).map_err(|why| refusal(data_dir, listed, &why));
         let disks: Vec<DataDisk> = list.disk.iter().map(find).collect::<Result<_, _>>()?;
-        let lost = list.lost.iter().copied().map(ShardId).collect();
+        lost.extend(list.lost.iter().copied().map(ShardId));
         let failed_before = &failure::marked(data_dir, &disks, failure::FAILED)? | &lost;
         let has_moved = disks.iter().zip(&list.disk).any(|(disk, listed)| disk.path != listed.path);
         let state = State { disks, lost, failed_before, replaced_logs, last_failure, ..State::default() };

@@ -1,0 +1,180 @@
+//! Stores that RocksDB cannot open, because a file is missing or their MANIFEST is damaged. A node sets such a shard aside
+//! if the nodes with its other copies are running, and gets it from them, as after `haypile forget-disk`.
+//!
+//! They must run, since the same may have befallen all of them. Each would then begin empty.
+
+use super::Purpose;
+use super::datadir::{DataDir, note_lost};
+use crate::node_login;
+use dial::client::Reply;
+use haypile_base::config::{Config, InstanceMode};
+use haypile_base::error::Fault;
+use haypile_base::limits::OTHER_COPY_WAIT;
+use haypile_base::slot::ShardId;
+use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::set::SlotSet;
+use haypile_base::util::files::remove_if_there;
+use haypile_control::other_members;
+use haypile_control::primary::replica_list;
+use haypile_control::replica::{incomplete, saved_offset};
+use haypile_io::tls::rules::TlsRules;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const CURRENT: &str = "db/CURRENT";
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// A node that had a copy of some slots.
+struct OtherCopy {
+    address: Peer,
+    role: Role,
+}
+
+enum Role {
+    /// With its id.
+    Member(String),
+    Primary,
+    /// With this node's id.
+    Replica(String),
+}
+
+impl OtherCopy {
+    /// Whether it runs, and still has that role.
+    fn check(&self, config: &Config) -> Result<(), String> {
+        let server = node_login::at(config, &self.address.host, self.address.port)?;
+        let info = match server.ask_once(ANSWER_WAIT, &["INFO"]).map_err(|why| why.to_string())? {
+            Reply::Text(info) => String::from_utf8_lossy(&info).into_owned(),
+            _ => return Err("its INFO is not understood".into()),
+        };
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+        // A replica that has restarted and not reached a primary yet reports its own id.
+        let follows =
+            |id: &str| field("role:") == "slave" && [id, field("run_id:")].contains(&field("master_replid:"));
+        match &self.role {
+            _ if field("incomplete_slots:") == "all" => Err("it is in a full sync".into()),
+            Role::Member(id) if field("run_id:") != id => Err("another node has its address".into()),
+            Role::Primary if field("loading:") != "0" => Err("it is loading".into()),
+            Role::Replica(id) if !follows(id) => Err("it is no replica of this node any more".into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Must precede any use of the shards. Returns whether some store lacks its file CURRENT, so that RocksDB would take it for
+/// a new one.
+pub(super) fn prepare(data: &DataDir) -> Result<bool, Fault> {
+    let failed = |why| Fault::new("setting a shard aside", why);
+    for shard in data.disks.being_set_aside().map_err(failed)? {
+        data.disks.set_aside(shard).map_err(failed)?;
+    }
+    Ok(!data.shards_without(CURRENT)?.is_empty())
+}
+
+/// Sets the shards aside that `open` finds damaged, or none of them. Returns whether there were any.
+pub(super) fn replace(
+    (config, purpose): (&Config, Purpose),
+    data: &DataDir,
+    open: impl Fn(ShardId) -> Result<(), Fault>,
+) -> Result<bool, Fault> {
+    let without_current = data.shards_without(CURRENT)?;
+    let damage = |shard: ShardId| match without_current.contains(&shard) {
+        true => Some(format!(
+            "opening shard {}: {} is missing",
+            shard.0,
+            data.shard(shard.0).join(CURRENT).display()
+        )),
+        // Other errors, such as a lack of space or of descriptors, pass.
+        false => Some(open(shard).err()?.to_string())
+            .filter(|why| why.contains("Corruption") || why.contains("No such file")),
+    };
+    let damaged: Vec<_> = data.placement.shards().filter_map(|shard| Some((shard, damage(shard)?))).collect();
+    let Some((_, first)) = damaged.first() else { return Ok(false) };
+    let refused = |why: String| Fault::new(first, why);
+    let slots = damaged.iter().flat_map(|(shard, _)| data.placement.slots_of(*shard)).collect();
+    let copies = other_copies(config, data, &slots).map_err(|why| refused(why.to_string()))?;
+    let Some(copies) = copies.filter(|copies| purpose == Purpose::Serve && !copies.iter().any(Vec::is_empty))
+    else {
+        return Err(refused(format!("no other node is known to have all of its slots. {}", way_out(config))));
+    };
+    tracing::warn!(damage = first, "a shard cannot be opened: looking for its other copies");
+    await_running(config, &copies).map_err(|why| {
+        refused(format!("its other copies cannot be had ({why}). Start their nodes, and then this one. If they are lost: {}", way_out(config)))
+    })?;
+    for (shard, damage) in &damaged {
+        let kept = set_aside(config, data, *shard).map_err(|why| Fault::new("setting a shard aside", why))?;
+        tracing::error!(damage, kept = %kept.display(), "a shard is set aside, and copied from other nodes. Delete its files afterwards");
+    }
+    Ok(true)
+}
+
+fn way_out(config: &Config) -> &'static str {
+    match config.cluster.is_empty() {
+        true => "Put the file back, promote a replica, or restore a backup with `haypile restore`",
+        false => {
+            "Put the file back, or start with an empty directory: `haypile cluster status` says what is lost"
+        }
+    }
+}
+
+/// For each part of these slots, the nodes that have it too. None if that is unknown.
+fn other_copies(
+    config: &Config,
+    data: &DataDir,
+    slots: &SlotSet,
+) -> Result<Option<Vec<Vec<OtherCopy>>>, Box<dyn Error>> {
+    let id = &data.identity.id;
+    if !config.cluster.is_empty() {
+        let member = |(id, address): (String, String)| {
+            Some(OtherCopy { address: Peer::parse(&address)?, role: Role::Member(id) })
+        };
+        let groups = other_members(&data.path, id, slots)?;
+        return Ok(groups.map(|groups| {
+            groups.into_iter().map(|of| of.into_iter().filter_map(member).collect()).collect()
+        }));
+    }
+    if config.instance_mode == InstanceMode::Sharding {
+        return Ok(None);
+    }
+    let replica = |address| OtherCopy { address, role: Role::Replica(id.clone()) };
+    Ok(Some(vec![match config.primary()? {
+        Some((host, port)) => vec![OtherCopy { address: Peer { host, port }, role: Role::Primary }],
+        None => replica_list::read(&data.path).followers.into_iter().map(replica).collect(),
+    }]))
+}
+
+/// Until one node with each part runs.
+fn await_running(config: &Config, copies: &[Vec<OtherCopy>]) -> Result<(), String> {
+    TlsRules::default().load(config)?;
+    let (began, mut left) = (Instant::now(), Vec::from_iter(copies));
+    loop {
+        let mut answers = BTreeMap::new();
+        let mut runs = |copy: &OtherCopy| {
+            answers.entry(copy.address.clone()).or_insert_with(|| copy.check(config)).is_ok()
+        };
+        left.retain(|copies| !copies.iter().any(&mut runs));
+        let Some(copies) = left.first() else { return Ok(()) };
+        if began.elapsed() > OTHER_COPY_WAIT {
+            let failure = |copy: &OtherCopy| {
+                Some(format!("{}: {}", copy.address, answers.get(&copy.address)?.as_ref().err()?))
+            };
+            return Err(copies.iter().filter_map(failure).collect::<Vec<_>>().join("; "));
+        }
+        sleep(ASK_EVERY);
+    }
+}
+
+fn set_aside(config: &Config, data: &DataDir, shard: ShardId) -> Result<PathBuf, Box<dyn Error>> {
+    if config.primary()?.is_some() {
+        incomplete::note(&data.path, None)?;
+    }
+    // Both would claim that the node has more of its primary's writes than it has.
+    saved_offset::discard(&data.path)?;
+    remove_if_there(data.path.join("redis-stream"))?;
+    replica_list::note_set_aside(&data.path)?;
+    note_lost(&data.path, &data.placement, &[shard].into())?;
+    Ok(data.disks.set_aside(shard)?)
+}

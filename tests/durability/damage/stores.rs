@@ -1,0 +1,156 @@
+//! Shards that RocksDB cannot open, since their MANIFEST is damaged or a file is missing.
+//!
+//! Looks for: a node that stays down although others have its data; a shard that begins empty although nobody has.
+
+use haypile_tests::filling::{existing, fill};
+use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::{assert_same, caught_up, eventually, pk, replicate, take_writes};
+use haypile_tests::simulator::in_simulated_time;
+use std::fs;
+use std::path::PathBuf;
+
+const KEYS: usize = 2_000;
+const HARMS: [&str; 4] = ["damaged MANIFEST", "missing MANIFEST", "missing CURRENT", "missing .sst"];
+
+/// Of the second shard. The node has stopped cleanly, and so has flushed.
+fn harm(node: &Server, harm: &str) {
+    let (how, name) = harm.split_once(' ').unwrap();
+    let files =
+        fs::read_dir(node.data_dir().join("shard-001/db")).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<PathBuf> =
+        files.filter(|path| path.file_name().unwrap().to_string_lossy().contains(name)).collect();
+    assert!(!files.is_empty(), "{harm}");
+    for file in files {
+        let mut bytes = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        if how == "damaged" {
+            bytes[20] ^= 4;
+            fs::write(file, bytes).unwrap();
+        }
+    }
+}
+
+/// Each write has keys on both shards.
+fn write(node: &Server, prefix: &str) {
+    let mut client = node.client();
+    fill(&mut client, prefix, 0..KEYS, 50, &[]);
+    assert_eq!(client.ask(&format!("MSET {{low}} {prefix} {{red}} {prefix}")), Value::ok());
+}
+
+fn with_replica() -> (Server, Server) {
+    let [primary, mut replica] = [(); 2].map(|()| Server::start(Options::shards(2)));
+    replicate(&replica, &primary);
+    replica.options =
+        replica.options.clone().with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    write(&primary, "key");
+    eventually("it follows", || caught_up(&replica, &primary));
+    (primary, replica)
+}
+
+#[test]
+fn a_node_of_a_cluster_sets_the_shard_aside_and_copies_it() {
+    let mut cluster = Cluster::start(3, &Options::shards(2).with(&["--cluster-consistency", "majority"]));
+    for (round, kind) in HARMS.iter().enumerate() {
+        write(&cluster.nodes[1], &format!("round{round}:"));
+        // In the last round it is still a primary when it comes back, and the others start later.
+        let stopped = if round + 1 == HARMS.len() { 3 } else { 1 };
+        cluster.nodes[1..stopped].iter_mut().for_each(Server::kill9);
+        cluster.nodes[0].terminate();
+        harm(&cluster.nodes[0], kind);
+        cluster.nodes[..stopped].iter_mut().for_each(Server::begin_restart);
+        eventually("all run", || cluster.nodes.iter().all(Server::answers));
+        take_writes(&cluster.nodes);
+        eventually("it has the shard again", || {
+            let digests: Vec<_> =
+                cluster.nodes.iter().map(|node| pk(node.address(), "DIGEST 1000")).collect();
+            digests.iter().all(|digest| *digest == digests[0])
+                && cluster.tool("status").0.contains("for table 0, 1 node may fail")
+        });
+        assert!(
+            cluster.nodes[0].data_dir().join(format!("shard-001/set-aside-{}/db", round + 1)).exists(),
+            "{kind}"
+        );
+        cluster.must(&format!("move 0-1023 --to {} --yes", cluster.nodes[0].address()));
+    }
+    cluster.nodes[2].kill9();
+    for round in 0..HARMS.len() {
+        assert_eq!(existing(&mut cluster.nodes[0].client(), &format!("round{round}:"), 0..KEYS), KEYS);
+    }
+}
+
+#[test]
+fn a_primary_gets_it_from_its_replica_and_a_replica_from_its_primary() {
+    let (mut primary, mut replica) = with_replica();
+    for (round, kind) in HARMS.iter().enumerate() {
+        for is_primary in [true, false] {
+            let node = if is_primary { &mut primary } else { &mut replica };
+            node.terminate();
+            harm(node, kind);
+            node.restart();
+            assert_eq!(existing(&mut primary.client(), "key", 0..KEYS), KEYS, "{kind}");
+            write(&primary, &format!("round{round}{is_primary}"));
+            assert_same(&replica, &primary);
+        }
+    }
+}
+
+#[test]
+fn a_primary_does_not_serve_the_shard_empty_if_its_replica_goes_away() {
+    let (mut primary, mut replica) = with_replica();
+    // It has not reached its primary since, and sends next to nothing.
+    [&mut primary, &mut replica].into_iter().for_each(Server::terminate);
+    replica.restart();
+    assert_eq!(replica.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    harm(&primary, HARMS[0]);
+    primary.begin_restart();
+    eventually("it asks", || primary.log_tail().contains("recovering them from a replica"));
+    replica.kill9();
+    for starts in 1..=2 {
+        eventually("it waits", || {
+            let log = fs::read_to_string(primary.log_path()).unwrap();
+            log.split("asking replicas").nth(starts).is_some_and(|rest| rest.contains("clients get LOADING"))
+        });
+        assert!(primary.client().ask("GET key1").error_text().starts_with("LOADING"));
+        primary.kill9();
+        primary.begin_restart();
+    }
+    replica.restart();
+    eventually("it serves", || primary.answers());
+    assert_eq!(existing(&mut primary.client(), "key", 0..KEYS), KEYS);
+}
+
+#[test]
+fn a_node_alone_changes_nothing_and_says_what_to_do() {
+    for kind in HARMS {
+        let mut node = Server::start(Options::shards(2));
+        write(&node, "key");
+        node.terminate();
+        harm(&node, kind);
+        for _ in 0..2 {
+            let said = node.refused_restart();
+            assert!(
+                said.contains("no other node is known") && said.contains("restore a backup"),
+                "{kind}: {said}"
+            );
+        }
+    }
+}
+
+#[test]
+fn nothing_begins_empty_if_all_copies_are_damaged() {
+    in_simulated_time(|| {
+        let mut cluster = Cluster::start(3, &Options::shards(2));
+        write(&cluster.nodes[0], "key");
+        for node in &mut cluster.nodes {
+            node.kill9();
+            harm(node, "missing MANIFEST");
+        }
+        cluster.nodes.iter_mut().for_each(Server::begin_restart);
+        for node in &mut cluster.nodes {
+            eventually("it gives up", || !node.alive());
+            assert!(node.log_tail().contains("its other copies cannot be had"));
+            assert!(!node.data_dir().join("shard-001/set-aside-1").exists());
+        }
+    });
+}
