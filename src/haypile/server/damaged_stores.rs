@@ -1,9 +1,10 @@
-//! Stores that RocksDB cannot open, because a file is missing or their MANIFEST is damaged. A node sets such a shard aside
+//! Shards that cannot be opened, because a file is missing or their MANIFEST is damaged. A node sets such a shard aside
 //! if the nodes with its other copies are running, and gets it from them, as after `haypile forget-disk`.
 //!
 //! They must run, since the same may have befallen all of them. Each would then begin empty.
 
 use super::Purpose;
+use super::damaged_logs::ShardLog;
 use super::datadir::{DataDir, note_lost};
 use crate::node_login;
 use dial::client::Reply;
@@ -18,6 +19,7 @@ use haypile_control::other_members;
 use haypile_control::primary::replica_list;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_io::tls::rules::TlsRules;
+use haypile_storage::binlog::LogError;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
@@ -87,9 +89,12 @@ pub(super) fn replace(
             shard.0,
             data.shard(shard.0).join(CURRENT).display()
         )),
-        // Other errors, such as a lack of space or of descriptors, pass.
-        false => Some(open(shard).err()?.to_string())
-            .filter(|why| why.contains("Corruption") || why.contains("No such file")),
+        false => match open(shard) {
+            Ok(()) => missing_log(data, shard),
+            // Other errors, such as a lack of space or of descriptors, pass.
+            Err(fault) => Some(fault.to_string())
+                .filter(|why| why.contains("Corruption") || why.contains("No such file")),
+        },
     };
     let damaged: Vec<_> = data.placement.shards().filter_map(|shard| Some((shard, damage(shard)?))).collect();
     let Some((_, first)) = damaged.first() else { return Ok(false) };
@@ -109,6 +114,13 @@ pub(super) fn replace(
         tracing::error!(damage, kept = %kept.display(), "a shard is set aside, and copied from other nodes. Delete its files afterwards");
     }
     Ok(true)
+}
+
+/// Without any segment, nothing tells which LSNs the shard has used, so no new log can follow its files.
+fn missing_log(data: &DataDir, shard: ShardId) -> Option<String> {
+    let error = ShardLog::open(data, shard).ok()?.read().err()?;
+    matches!(error, LogError::Emptied { .. })
+        .then(|| format!("reading the log of shard {}: {error}", shard.0))
 }
 
 fn way_out(config: &Config) -> &'static str {

@@ -74,10 +74,11 @@ pub(super) fn open_shards(
     };
     let open = |shard: ShardId| recovery::open_copy(&opening, shard, data.shard(shard.0)).map(drop);
     let replace_stores = || damaged_stores::replace((config, purpose), data, open);
-    if damaged_stores::prepare(data)? {
+    let lacks_current = damaged_stores::prepare(data)?;
+    damaged_logs::finish_replacing(data)?;
+    if lacks_current {
         replace_stores()?;
     }
-    damaged_logs::finish_replacing(data)?;
     let recover = || recovery::recover_disks(&opening, &data.disks);
     let plans = recover().or_else(|fault| {
         let has_replaced = replace_stores()? | damaged_logs::replace(config, data)?;

@@ -11,13 +11,16 @@ use std::fs;
 use std::path::PathBuf;
 
 const KEYS: usize = 2_000;
-const HARMS: [&str; 4] = ["damaged MANIFEST", "missing MANIFEST", "missing CURRENT", "missing .sst"];
+const HARMS: [&str; 5] =
+    ["damaged MANIFEST", "missing MANIFEST", "missing CURRENT", "missing .log", "missing .sst"];
 
 /// Of the second shard. The node has stopped cleanly, and so has flushed.
 fn harm(node: &Server, harm: &str) {
     let (how, name) = harm.split_once(' ').unwrap();
     let files =
-        fs::read_dir(node.data_dir().join("shard-001/db")).unwrap().map(|entry| entry.unwrap().path());
+        fs::read_dir(node.data_dir().join(if name == ".log" { "shard-001/log" } else { "shard-001/db" }))
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
     let files: Vec<PathBuf> =
         files.filter(|path| path.file_name().unwrap().to_string_lossy().contains(name)).collect();
     assert!(!files.is_empty(), "{harm}");
@@ -71,7 +74,11 @@ fn a_node_of_a_cluster_sets_the_shard_aside_and_copies_it() {
             cluster.nodes[0].data_dir().join(format!("shard-001/set-aside-{}/db", round + 1)).exists(),
             "{kind}"
         );
-        cluster.must(&format!("move 0-1023 --to {} --yes", cluster.nodes[0].address()));
+        eventually("it is the primary of all slots", || {
+            let (said, has_moved) =
+                cluster.tool(&format!("move 0-1023 --to {} --yes", cluster.nodes[0].address()));
+            has_moved || said.contains("already")
+        });
     }
     cluster.nodes[2].kill9();
     for round in 0..HARMS.len() {
