@@ -138,6 +138,11 @@ fn a_purge_deletes_the_data_and_no_other_file() {
         eventually("there is a base", || server.client().info("archive_last_base") > 0);
         assert_eq!(server.client().ask("SAVE"), Value::ok());
         server.terminate();
+        let shard = server.data_dir().join("shard-001");
+        fs::create_dir(shard.join("set-aside-1")).expect("it is ours");
+        for name in ["db", "log"] {
+            fs::rename(shard.join(name), shard.join("set-aside-1").join(name)).expect("it is there");
+        }
         let _others = OtherFiles::put(&server.data_dir(), names);
         // Other kinds of nodes have other files.
         let format =
