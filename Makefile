@@ -77,7 +77,7 @@ lint: setup lint-tools
 	@.ci/scripts $(CACHE)/venv/bin
 	@cargo clippy --workspace --all-targets -- -D warnings
 
-# That the oldest promised Rust compiles everything, and that the library has not grown.
+# That the oldest promised Rust compiles the programs, and that the library has not grown.
 oldest-rust: setup
 	@.ci/oldest-rust $(CACHE)
 
@@ -97,15 +97,19 @@ test: program check-tools
 	@$(ANY_REDIS) $(call TESTING,$(PROGRAM)) $(NEXTEST) $(if $(IN),--test $(IN)) $(ONLY)
 endif
 
-# The ignored tests take turns. The server's source chooses the share, so a failure comes again, and CI runs what you ran.
-SHARES := 16
+# The ignored tests take turns, and so do the slow ones. The server's source chooses the share, so a failure comes again,
+# and CI runs what you ran.
+SHARES := 32
 SHARE ?= $(shell echo $$((0x0$$(git rev-parse HEAD:src 2>/dev/null | cut -c 1-6) % $(SHARES) + 1)))
+# The tests of .config/slow-tests for which a condition on their line number holds.
+SLOW = test(/^($(shell awk '!/^[^a-z]/ && $(1)' .config/slow-tests | paste -sd '|'))$$/)
 
 # All other tests, against the release build.
 second-stage: build test-tools loom
 	@echo "share $(SHARE) of $(SHARES) of the long tests" >&2
 	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile share --run-ignored only --partition hash:$(SHARE)/$(SHARES)
-	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile first --ignore-default-filter -E 'not default()'
+	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile first --ignore-default-filter \
+		-E 'not default() - $(call SLOW,NR % 8 != $(SHARE) % 8)'
 
 # The models of the atomics that threads share. They are a package of their own.
 loom:
@@ -115,6 +119,8 @@ loom:
 test-long: build test-tools deb-tools
 	@.ci/packages systemd
 	@HAYPILE_SIMULATED=yes $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile long --run-ignored only
+	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) -E '$(call SLOW,1)'
+	@.ci/oldest-rust $(CACHE) --all-targets
 	@HAYPILE_IO_BACKEND=epoll $(call TESTING,$(OPTIMISED)) $(NEXTEST) \
 		-E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
 

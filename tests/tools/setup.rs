@@ -38,7 +38,7 @@ fn only_what_is_missing_is_asked_for() {
 }
 
 #[test]
-fn the_oldest_rust_compiles_everything_and_the_library_has_not_grown() {
+fn the_oldest_rust_compiles_the_programs_and_the_library_has_not_grown() {
     let mut command = Command::new("chrt");
     // Merely nice, it would take time from the compactions of other tests' servers.
     command.args(["--idle", "0"]).arg(repository().join(".ci/oldest-rust")).arg(place("HAYPILE_CACHE", ""));
