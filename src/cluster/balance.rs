@@ -295,10 +295,11 @@ impl Balancer {
         let of_nodes = self.history.nodes.iter().filter_map(|(id, presence)| {
             let wait_ms = presence.wait_ms(delays);
             let is_failing = wait_ms > delays.primaries_ms.max(least_ms);
-            Some((presence.since_ms? + wait_ms.max(least_ms), is_failing.then_some(id)))
+            Some((presence.since_ms?.saturating_add(wait_ms.max(least_ms)), is_failing.then_some(id)))
         });
         // A node can lose an election without having been counted as silent.
-        let of_groups = map.groups().map(|(group, _)| (group.since_ms + delays.primaries_ms, None));
+        let of_groups =
+            map.groups().map(|(group, _)| (group.since_ms.saturating_add(delays.primaries_ms), None));
         of_nodes.chain(of_groups).max().unwrap_or_default()
     }
 
@@ -430,5 +431,16 @@ mod tests {
         };
         let waits = [10, 10, 19, 20, 40, 80, 160, 320, 639, 640].map(&mut restart_after);
         assert_eq!(waits, [10, 20, 20, 40, 80, 160, 320, 320, 320, 10]);
+    }
+
+    #[test]
+    fn times_in_the_far_future_do_not_overflow() {
+        let map = Map::first(4, 1, &[("a".to_owned(), "boot".to_owned())], u64::MAX);
+        let presence = Presence { process: None, since_ms: Some(u64::MAX), failures: 0 };
+        let history = History { nodes: [("a".to_owned(), presence)].into(), ..History::default() };
+        let balancer =
+            Balancer { history, revision: NEW, announced: BTreeMap::new(), is_on_by_default: true };
+        let delays = Delays { primaries_ms: 1, copies_ms: 1 };
+        assert_eq!(balancer.start(Scope::Primaries, &map, delays).0, u64::MAX);
     }
 }

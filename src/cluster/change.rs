@@ -95,7 +95,7 @@ pub async fn next_epoch(registry: &dyn Registry, map: &Map) -> Result<(u32, MapR
     let (revision, events, table) = (there.revision, EventLog::read(&found), found.get(TABLE).cloned());
     let there = found.get(EPOCH).ok_or("the registry has no epoch")?;
     let last: u32 = from_json("the epoch", &there.value)?;
-    let next = last.max(map.epoch()) + 1;
+    let next = last.max(map.epoch()).checked_add(1).ok_or("the cluster has used up its epochs")?;
     let text = next.to_string();
     let taken = registry.swap(&[(EPOCH, there.revision)], &[(EPOCH, &*text)], None).await;
     match taken.map_err(|error| error.to_string())? {

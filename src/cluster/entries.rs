@@ -140,7 +140,8 @@ pub(crate) fn refuse_earlier(
 /// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
 pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
     let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));
-    Ok(there.transpose()?.unwrap_or_default())
+    let since: BTreeMap<String, u64> = there.transpose()?.unwrap_or_default();
+    Ok(since.into_iter().map(|(id, since_ms)| (id, since_ms.min(TIME_MAX_MS))).collect())
 }
 
 /// The map. Fails if the cluster has none yet.
@@ -194,12 +195,28 @@ pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain fields are always JSON")
 }
 
+/// The end of the year 9999. Times come from the clocks of other nodes, and later ones cannot be formatted.
+const TIME_MAX_MS: u64 = 253_402_300_799_000;
+
 /// Formats a time in milliseconds since 1970.
 pub fn time_shown(ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX_MS))).to_string()
 }
 
 /// `what` names the value in the error message.
 pub fn from_json<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, String> {
     serde_json::from_slice(text).map_err(|error| format!("{what}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_in_the_far_future_can_be_shown_and_added_to() {
+        assert_eq!(time_shown(u64::MAX), "9999-12-31T23:59:59Z");
+        let there = Found { value: br#"{"a":18446744073709551615}"#.to_vec(), revision: 1 };
+        let since = silent(&BTreeMap::from([(SILENT.to_owned(), there)])).expect("it is JSON");
+        assert_eq!(since["a"], TIME_MAX_MS);
+    }
 }

@@ -47,7 +47,8 @@ impl Inventory {
                 leaves: requests.drained.contains(id),
                 machine: entry.start.clone(),
                 rack: entry.rack.clone(),
-                weight: entry.weight,
+                // The planner divides by sums of weights.
+                weight: entry.weight.max(1),
                 // A node that has just joined will report its free space soon.
                 room: spaces.get(id).map_or(u64::MAX, |space| space.room),
             };
@@ -106,5 +107,14 @@ mod tests {
         let known: BTreeMap<String, Entry> = [("a", 1), ("b", 2), ("c", 2)].map(entry).into();
         assert_eq!(missing(&known, |id| id == "a"), Some("h:2"));
         assert_eq!(missing(&known, |id| id != "b"), None, "b has lost its directory");
+    }
+
+    #[test]
+    fn no_node_has_the_weight_zero() {
+        let table = r#"{"slots":4,"slot_hash":"crc32","copies":1,"consistency":"async"}"#;
+        let entry = r#"{"address":"a:1","start":"boot","weight":0}"#;
+        let there = |text: &str| Found { value: text.as_bytes().to_vec(), revision: 1 };
+        let found = BTreeMap::from([(TABLE.to_owned(), there(table)), ("nodes/a".to_owned(), there(entry))]);
+        assert_eq!(Inventory::read(&found).expect("it is JSON").nodes["a"].weight, 1);
     }
 }

@@ -10,6 +10,8 @@ const HEAVY_MAX: usize = 64;
 
 /// Smaller slots are not worth listing.
 const HEAVY_MIN_BYTES: u64 = 1 << 20;
+/// The planner sums the sizes that other nodes report, so it takes no slot for larger than this.
+const SLOT_MAX_BYTES: u64 = 1 << 42;
 
 /// What a node reports about its disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +82,11 @@ impl Sizes {
         // A node that has just received a slot may not have reported its size yet.
         for (table, slot, bytes) in spaces.values().flat_map(|space| &space.heavy) {
             let most: &mut u64 = heavy.entry((*table, Slot(*slot))).or_default();
-            *most = (*most).max(*bytes);
+            *most = (*most).max(*bytes).min(SLOT_MAX_BYTES);
         }
         let mut said: BTreeMap<TableId, Vec<u64>> = BTreeMap::new();
         for (table, bytes) in spaces.values().flat_map(|space| &space.each).filter(|(_, bytes)| **bytes > 0) {
-            said.entry(*table).or_default().push(*bytes);
+            said.entry(*table).or_default().push(SLOT_MAX_BYTES.min(*bytes));
         }
         let mean = |said: Vec<u64>| said.iter().sum::<u64>() / said.len() as u64;
         Sizes { usual: said.into_iter().map(|(table, said)| (table, mean(said))).collect(), heavy }
@@ -113,5 +115,13 @@ mod tests {
         let sizes = Sizes::new(&[("a".to_owned(), space), ("b".to_owned(), b)].into());
         let expected = [46_137_344, (786_432 + 1_000_000) / 2];
         assert_eq!([3, 4].map(|slot| sizes.of(table, Slot(slot))), expected, "two are empty at a");
+    }
+
+    #[test]
+    fn huge_sizes_are_lowered() {
+        let (each, heavy) = ([(TableId(0), u64::MAX)].into(), vec![(TableId(0), 3, u64::MAX)]);
+        let space = Space { each, heavy, ..Space::default() };
+        let sizes = Sizes::new(&[("a".to_owned(), space.clone()), ("b".to_owned(), space)].into());
+        assert_eq!([0, 3].map(|slot| sizes.of(TableId(0), Slot(slot))), [SLOT_MAX_BYTES; 2]);
     }
 }

@@ -323,7 +323,7 @@ pub async fn restore(cluster: &Cluster, found: &All) -> Result<(), String> {
     let map = cluster.stored.borrow().map.clone().ok_or("there is no newer map")?;
     let revision = |key| found.get(key).map_or(NEW, |there| there.revision);
     let last: u32 = found.get(EPOCH).map_or(Ok(0), |there| from_json("the epoch", &there.value))?;
-    let (text, epoch) = (to_json(&map), (last.max(map.epoch()) + LOST_EPOCHS_MAX).to_string());
+    let (text, epoch) = (to_json(&map), last.max(map.epoch()).saturating_add(LOST_EPOCHS_MAX).to_string());
     let (unchanged, mut entries) =
         ([(MAP, revision(MAP)), (EPOCH, revision(EPOCH))], vec![(MAP, &*text), (EPOCH, &*epoch)]);
     let table = Table::rewritten(found.get(TABLE), &map)?;

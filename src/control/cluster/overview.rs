@@ -206,7 +206,7 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
         serves: if cluster.cores.published.is_lease_over() { 0 } else { own },
         copies,
         copying: (replicated + leaving).saturating_sub(copies),
-        behind: links.iter().map(|(of, _)| of.behind).sum(),
+        behind: links.iter().map(|(of, _)| of.behind).fold(0, u64::saturating_add),
         ops_per_second: total.ops_per_second,
         clients: total.clients(),
         memory_bytes: process::resident_bytes().unwrap_or(0),

@@ -625,7 +625,7 @@ impl PrimaryLink {
         }
         // While the link is down the last offset stays, because sentinels choose the next primary by it.
         if let Some(offset) = self.machine.offset() {
-            let published: u64 = self.machine.streams().map(|stream| self.machine.published(stream).0).sum();
+            let published = self.machine.published_offset();
             (facts.offset, facts.behind) = (offset, published.saturating_sub(offset));
         }
         facts.caught_up = self.machine.has_caught_up();

@@ -101,6 +101,10 @@ impl SlotTable {
         }
     }
 
+    pub(crate) fn has(&self, slot: Slot) -> bool {
+        usize::from(slot.0) < self.slots_per_table
+    }
+
     pub fn is_placed(&self, slot: Slot) -> bool {
         self.placed[usize::from(slot.0)]
     }

@@ -426,6 +426,10 @@ impl Shard {
         now_ms: u64,
     ) -> Result<Lsn, BodyError> {
         let operations: Vec<Operation> = BodyReader::new(body.clone()).and_then(Iterator::collect)?;
+        // Once it is logged, such a record would also stop every later start.
+        if operations.iter().any(|of| matches!(of, Operation::Effect(of) if !self.data.slots.has(of.slot))) {
+            return Err(BodyError("it writes a slot that cannot exist"));
+        }
         let lsn = self.log.append(&FrameMeta { touches, txn: None }, now_ms, &[body]);
         self.received += 1;
         self.data.set_positions(touches);

@@ -422,8 +422,14 @@ impl Replica {
             return self.offset;
         }
         // Either the primary was never written to, or it is an older version that sends no marks.
-        let applied = self.streams.iter().map(|stream| stream.acknowledged.0.0);
-        (!self.streams.is_empty() && self.has_its_copies()).then(|| applied.sum())
+        let applied = self.streams.iter().map(|stream| stream.acknowledged.0);
+        (!self.streams.is_empty() && self.has_its_copies()).then(|| offset_of(applied))
+    }
+
+    /// Internal: the offset of what the primary had published at its last heartbeat.
+    #[doc(hidden)]
+    pub fn published_offset(&self) -> u64 {
+        offset_of(self.streams.iter().map(|stream| stream.published))
     }
 
     /// By local shard: up to which LSN its log has what is applied.
@@ -579,4 +585,9 @@ impl Replica {
             _ => {}
         }
     }
+}
+
+/// The sum of the primary's LSNs. The decoder bounds each of them, but not how many there are.
+fn offset_of(lsns: impl IntoIterator<Item = Lsn>) -> u64 {
+    lsns.into_iter().map(|lsn| lsn.0).fold(0, u64::saturating_add)
 }

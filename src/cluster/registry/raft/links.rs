@@ -1,6 +1,6 @@
 //! Connections to the nodes that keep the registry, both for Raft itself and for the registry's clients.
 
-use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types};
+use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks};
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_io::peer::PeerNode;
@@ -163,15 +163,18 @@ impl RaftNetwork<Types> for Link {
         request: AppendEntriesRequest<Types>,
         wait: RPCOption,
     ) -> Result<AppendEntriesResponse<Id>, Failed> {
+        let previous = request.prev_log_id;
         match self.ask_within(RegistryRequest::Append(self.to, request), &wait).await.map_err(unreachable)? {
-            RegistryResponse::Appended(response) => Ok(response),
+            RegistryResponse::Appended(response) if checks::append_response_fits(&response, previous) => {
+                Ok(response)
+            }
             _ => Err(RPCError::Network(unexpected())),
         }
     }
 
     async fn vote(&mut self, request: VoteRequest<Id>, wait: RPCOption) -> Result<VoteResponse<Id>, Failed> {
         match self.ask_within(RegistryRequest::Vote(self.to, request), &wait).await.map_err(unreachable)? {
-            RegistryResponse::Voted(response) => Ok(response),
+            RegistryResponse::Voted(response) if checks::vote_fits(&response.vote) => Ok(response),
             _ => Err(RPCError::Network(unexpected())),
         }
     }
@@ -189,7 +192,7 @@ impl RaftNetwork<Types> for Link {
             closed = cancelled => return Err(StreamingError::Closed(closed)),
         };
         match response {
-            Ok(RegistryResponse::Installed(response)) => Ok(response),
+            Ok(RegistryResponse::Installed(response)) if checks::vote_fits(&response.vote) => Ok(response),
             Ok(_) => Err(StreamingError::Network(unexpected())),
             Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
         }

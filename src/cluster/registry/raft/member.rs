@@ -5,7 +5,9 @@ use super::links::{Links, Network};
 use super::restart::{self, Candidates};
 use super::state::Change;
 use super::store::Store;
-use super::{ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, invitations};
+use super::{
+    ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks, invitations,
+};
 use crate::registry::voters::{VOTERS, VoterChange, Voters};
 use haypile_base::invariant;
 use haypile_base::util::locked;
@@ -168,25 +170,30 @@ impl Member {
         trouble.into_iter().chain((!strangers.is_empty()).then_some(second)).collect()
     }
 
-    pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
-        let raft = &self.raft;
+    fn check(&self, ask: &RegistryRequest) -> Result<(), String> {
         // Otherwise requests would pile up behind the slow disk.
         if self.store.lags() {
             return Err("its disk does not take what the registry writes".into());
         }
         if let RegistryRequest::Append(to, _)
         | RegistryRequest::Vote(to, _)
-        | RegistryRequest::Install(to, ..) = &ask
+        | RegistryRequest::Install(to, ..) = ask
             && *to != self.id
         {
             // The request is for an earlier member at this address, whose votes and log are lost.
             return Err("another node was here, which kept the registry".into());
         }
-        if let RegistryRequest::Vote(_, request) = &ask
+        if let RegistryRequest::Vote(_, request) = ask
             && !locked(&self.candidates).include(request.last_log_id)
         {
             return Err("it has restarted, and another voter may have a longer log".into());
         }
+        Ok(checks::request(ask, self.id, self.store.applied().last)?)
+    }
+
+    pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
+        let raft = &self.raft;
+        self.check(&ask)?;
         if let Some(elsewhere) = self.redirect(&ask).await? {
             return Ok(elsewhere);
         }

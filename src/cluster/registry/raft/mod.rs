@@ -4,6 +4,7 @@
 
 mod bootstrap;
 mod changes;
+mod checks;
 mod invitations;
 mod links;
 mod log_file;

@@ -126,6 +126,21 @@ fn a_large_record_keeps_elements_whose_version_was_garbage_before_a_rewind() {
 }
 
 #[test]
+fn a_record_for_a_slot_that_cannot_exist_is_not_logged() {
+    with_plant(|plant| {
+        let (mut node, mut body) = (Replica::start(plant), Vec::new());
+        let change = Change::Element { version: Version(1 << 16), sub: SmallVec::new(), value: None };
+        let effect =
+            Effect { table: OWN, slot: Slot(u16::MAX), name: Blob::from("k"), change, existed: None };
+        BodyWriter::new(&mut body, Origin::STRING).effects(&[effect]);
+        let batch = ShardBatch { body: body.into(), ..elements(Origin::STRING, 1, 1, None) };
+        let ends = node.machine.log_ends();
+        assert!(matches!(node.ask(Replicate::Append([batch].into()))[..], [Replicated::Refused(_)]));
+        assert_eq!(node.machine.log_ends(), ends);
+    });
+}
+
+#[test]
 fn a_start_knows_of_a_rewind_that_files_do_not_have() {
     with_plant(|plant| {
         let mut node = Replica::start(plant);

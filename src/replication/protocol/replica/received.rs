@@ -2,7 +2,7 @@
 //!
 //! This file does not know when connections are made or why they end.
 
-use super::{Action, Phase, Replica};
+use super::{Action, Phase, Replica, offset_of};
 use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
 use crate::protocol::openings::{Opening, is_opening};
 use crate::protocol::position::{Position, SlotName};
@@ -15,6 +15,7 @@ use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::{Lsn, Touch};
+use haypile_storage::store::effects::{BodyReader, Operation};
 use std::collections::BTreeMap;
 
 impl Replica {
@@ -32,6 +33,7 @@ impl Replica {
                 return Err(format!("the primary refuses: {why}"));
             }
             Message::Forget { slots } => {
+                self.check_slots(slots.iter().map(|(slot, _)| *slot))?;
                 for (slot, history) in slots {
                     if self.lost.insert(slot) {
                         self.to_save.insert(slot, history);
@@ -147,6 +149,13 @@ impl Replica {
                 "slots must be copied: they were swapped with slots at other positions, or the primary has copied them itself".into()
             }
         })?;
+        // A body that goes to one shard may not have been read yet, and its keys are read in order to latch them.
+        if let [(_, batch)] = &split.portions[..]
+            && (self.together.is_some() || batch.needs_latches())
+        {
+            check_body(batch, self.settings.own.placement.slots())
+                .map_err(|why| format!("record {} of stream {}: {why}", lsn.0, stream.0))?;
+        }
         for Touch { table, slot, index, term } in touches {
             self.positions.set((table, slot), Position { index, term });
         }
@@ -255,7 +264,7 @@ impl Replica {
         let marks = self.reached;
         let has_all = |mark: &Vec<Lsn>| mark.iter().zip(&all).all(|(of, applied)| of <= applied);
         while !self.holds_marks && self.has_its_copies() && self.marks.front().is_some_and(has_all) {
-            self.offset = self.marks.pop_front().map(|mark| mark.iter().map(|lsn| lsn.0).sum());
+            self.offset = self.marks.pop_front().map(offset_of);
             self.reached += 1;
         }
         for (at, (stream, applied)) in self.streams.iter_mut().zip(all).enumerate() {
@@ -279,4 +288,15 @@ impl Replica {
             actions.push(Action::Send(Message::Reached { marks: self.reached }));
         }
     }
+}
+
+/// Checks that each operation can be read, and that no effect is beyond this number of slots.
+fn check_body(batch: &ShardBatch, slots: u16) -> Result<(), String> {
+    for operation in BodyReader::new(batch.body.clone()).map_err(|error| error.to_string())? {
+        let operation = operation.map_err(|error| error.to_string())?;
+        if matches!(&operation, Operation::Effect(effect) if effect.slot.0 >= slots) {
+            return Err("it writes a slot that cannot exist".into());
+        }
+    }
+    Ok(())
 }

@@ -378,3 +378,43 @@ fn a_silent_primary_is_left() {
     bench.handle(Event::Tick { now_ms: 1000 });
     assert!(bench.handle(Event::Tick { now_ms: 1501 }).contains(&Action::Disconnect), "as it is now");
 }
+
+#[test]
+fn a_slot_that_cannot_exist_is_not_forgotten() {
+    let mut bench = Bench::flowing();
+    let slots = vec![((TABLE, Slot(8)), History { whole: true, ends: Vec::new() })];
+    assert_eq!(bench.hear(Message::Forget { slots }), [Action::Disconnect]);
+    bench.pause_ms();
+    assert_eq!(bench.connect(), [at(1, 1)]);
+}
+
+#[test]
+fn a_record_whose_keys_cannot_be_latched_ends_the_link() {
+    let (Message::Record(good), Message::Record(beyond)) = (record(11, 1, 2), record(11, 8, 1)) else {
+        panic!("both are records")
+    };
+    let mut unknown_flag = good.body.to_vec();
+    unknown_flag[2] |= 0x80;
+    for body in [Bytes::from(unknown_flag), beyond.body] {
+        let mut bench = Bench::flowing();
+        bench.hear(Message::Together { begin: true });
+        assert_eq!(bench.hear(Message::Record(Record { body, ..good.clone() })), [Action::Disconnect]);
+    }
+}
+
+#[test]
+fn the_sum_of_huge_lsns_does_not_overflow() {
+    let (mut bench, huge) = (Bench::new(), Lsn(1 << 61));
+    bench.handle(Event::Start);
+    bench.connect();
+    bench.hear(Message::Welcome { streams: 9, node: [b'p'; 40], time_ms: 0, missing: TableSlots::new() });
+    for stream in (0..9).map(ShardId) {
+        bench.hear(Message::StreamFrom { stream, next: huge.next() });
+    }
+    bench.hear(Message::EarlyBeat { published: vec![huge; 9] });
+    bench.handle(Event::Idle);
+    assert_eq!((bench.replica.offset(), bench.replica.published_offset()), (Some(u64::MAX), u64::MAX));
+    bench.hear(Message::Mark { published: vec![huge; 9] });
+    bench.handle(Event::Idle);
+    assert_eq!(bench.replica.offset(), Some(u64::MAX));
+}

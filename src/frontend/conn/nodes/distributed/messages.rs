@@ -51,6 +51,13 @@ pub(crate) enum Request {
     End,
 }
 
+impl Request {
+    /// No coordinator sends this. A session that has prepared must hold exclusive latches, and only effects prove that.
+    pub(super) fn prepares_nothing(&self) -> bool {
+        matches!(self, Request::Prepare { work, .. } if work.effects.is_empty())
+    }
+}
+
 wire_enum!(Request:
     1 Latch { keys, is_whole, exclusive, mode },
     2 Element { key, version, sub },
@@ -243,5 +250,15 @@ mod tests {
             refused += usize::from(Response::take(&mut bytes.into()).is_none());
         }
         assert!(refused > 100_000, "{refused}");
+    }
+
+    #[test]
+    fn a_prepare_needs_effects() {
+        let prepare = |effects: usize| {
+            let Request::Commit { mut work, .. } = commit() else { panic!("it is a commit") };
+            work.effects.truncate(effects);
+            Request::Prepare { home: (TableId(0), Slot(7)), work }
+        };
+        assert!(prepare(0).prepares_nothing() && !prepare(1).prepares_nothing());
     }
 }

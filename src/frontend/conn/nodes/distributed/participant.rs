@@ -91,7 +91,7 @@ impl Participant {
                 self.commit(work, prepared).await
             }
             Request::Finish { commits } => self.finish(commits).await,
-            _ if has_written => Err(GARBLED.into()),
+            _ if has_written || request.prepares_nothing() => Err(GARBLED.into()),
             Request::Latch { keys, is_whole, exclusive, mode } => {
                 self.has_ended = mode == Mode::Yield;
                 Ok(Answer::Rows { rows: self.latches.latch(keys, is_whole, exclusive, mode).await? })

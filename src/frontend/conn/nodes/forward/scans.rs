@@ -34,7 +34,7 @@ impl Scan {
         let mut lines = page.strip_prefix(b"*2\r\n$")?.splitn(4, |byte| *byte == b'\n').skip(1);
         let number = |line: &[u8]| std::str::from_utf8(line).ok()?.trim_end().parse::<u64>().ok();
         let cursor = number(lines.next()?)?;
-        self.found += number(lines.next()?.strip_prefix(b"*")?)? as usize;
+        self.found = self.found.checked_add(number(lines.next()?.strip_prefix(b"*")?)? as usize)?;
         self.names.extend_from_slice(lines.next()?);
         self.pages += 1;
         Some(cursor)
@@ -60,5 +60,17 @@ impl Scan {
         let mut reply = format!("*2\r\n${}\r\n{cursor}\r\n*{}\r\n", cursor.len(), self.found).into_bytes();
         reply.extend_from_slice(&self.names);
         Reply::Ready(reply.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_claims_too_many_names_is_not_added() {
+        let mut scan = Scan { options: Vec::new(), wanted: 10, found: 1, names: Vec::new(), pages: 1 };
+        let page = Bytes::from_static(b"*2\r\n$24\r\n0\r\n*18446744073709551615\r\n*0\r\n");
+        assert_eq!(scan.add(&page), None);
     }
 }

@@ -314,7 +314,7 @@ fn add(
     let line = bytes.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let number = || parse_i64(line.get(1..)?);
     match (merge, line.first()) {
-        (Merge::Sum | Merge::SumOfThere, Some(b':')) => *sum += number().unwrap_or(0),
+        (Merge::Sum | Merge::SumOfThere, Some(b':')) => *sum = sum.saturating_add(number().unwrap_or(0)),
         (Merge::Ok | Merge::OkOfTables, Some(b'+')) => {}
         (Merge::Any, Some(b'$' | b'_')) => {
             if !is_nil(&bytes) {
@@ -337,7 +337,7 @@ fn add(
 /// The items of an array, encoded as it is.
 pub(super) fn items_of(array: &Bytes) -> Option<Vec<Bytes>> {
     let count = array.strip_prefix(b"*")?.split(|byte| *byte == b'\r').next()?;
-    let mut rest = array.slice(count.len() + 3..);
+    let mut rest = array.slice_ref(array.get(count.len() + 3..)?);
     let mut next = || ReplyEnds::default().next(&rest).ok()?.map(|length| rest.split_to(length));
     (0..parse_i64(count)?).map(|_| next()).collect()
 }
@@ -560,5 +560,12 @@ mod tests {
         assert_eq!(range(9, false, false, [two[0], "-ERR no\r\n"]), "-ERR no\r\n");
         let old = range(9, false, false, [two[0], "*2\r\n$0\r\n\r\n*1\r\n$1\r\nb\r\n"]);
         assert_eq!(old, format!("-{}\r\n", TOO_OLD.0), "it may be a copy");
+    }
+
+    #[test]
+    fn unfitting_replies_are_merged_without_a_panic() {
+        let most = ":9223372036854775807\r\n";
+        assert_eq!(answered(Merge::Sum, 0, &[(&[], most), (&[], ":1\r\n")]), most);
+        assert_eq!(items_of(&Bytes::from_static(b"*0\n")), None);
     }
 }

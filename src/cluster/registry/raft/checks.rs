@@ -1,0 +1,115 @@
+//! Checks the Raft messages of other members before `openraft` gets them. It trusts its peers, and panics on some of
+//! the messages that no correct one sends.
+
+use super::{Id, RegistryRequest, Types};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{BasicNode, EntryPayload, LogId, Membership, Vote};
+
+/// Terms and indexes are counted on from those of other members, so they must leave room for that.
+const NUMBERS_END: u64 = 1 << 62;
+
+/// `own` is this member's id, and `applied` the last entry that it has applied.
+pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Result<(), &'static str> {
+    let (vote, ids, is_sound): (&Vote<Id>, Vec<LogId<Id>>, bool) = match ask {
+        RegistryRequest::Vote(_, request) => (&request.vote, Vec::new(), true),
+        RegistryRequest::Append(_, request) => {
+            let ids = request.entries.iter().map(|entry| entry.log_id);
+            let ids = ids.chain(request.prev_log_id).chain(request.leader_commit);
+            (&request.vote, ids.collect(), is_one_log(request))
+        }
+        RegistryRequest::Install(_, vote, meta, _) => {
+            (vote, Vec::from_iter(meta.last_log_id), has_addresses(meta.last_membership.membership()))
+        }
+        _ => return Ok(()),
+    };
+    let is_huge = |id: &LogId<Id>| id.index.max(id.leader_id.term) >= NUMBERS_END;
+    if !is_sound || !vote_fits(vote) || vote.leader_id.node_id == own || ids.iter().any(is_huge) {
+        return Err("no member of the registry sends such a request");
+    }
+    // A leader may lack committed entries after `rescue-registry`. Its commit index would move this one backwards.
+    if applied.is_some_and(|applied| ids.iter().any(|id| *id > applied && id.index <= applied.index)) {
+        return Err("it has applied entries of the registry that the leader's log lacks");
+    }
+    Ok(())
+}
+
+/// Whether the entries follow each other, and the committed one can be in the same log.
+fn is_one_log(request: &AppendEntriesRequest<Types>) -> bool {
+    let mut last = request.prev_log_id;
+    for entry in &request.entries {
+        let is_next = entry.log_id.index.checked_sub(1) == last.map(|last| last.index);
+        let lacks_addresses = matches!(&entry.payload, EntryPayload::Membership(of) if !has_addresses(of));
+        if !is_next || Some(entry.log_id) <= last || lacks_addresses {
+            return false;
+        }
+        last = Some(entry.log_id);
+    }
+    request.leader_commit.zip(last).is_none_or(|(commit, last)| commit >= last || commit.index < last.index)
+}
+
+fn has_addresses(members: &Membership<Id, BasicNode>) -> bool {
+    members.voter_ids().all(|id| members.get_node(&id).is_some())
+}
+
+pub fn vote_fits(vote: &Vote<Id>) -> bool {
+    vote.leader_id.term < NUMBERS_END
+}
+
+/// Whether this can be the response to entries that follow `previous`.
+pub fn append_response_fits(response: &AppendEntriesResponse<Id>, previous: Option<LogId<Id>>) -> bool {
+    match response {
+        AppendEntriesResponse::Success => true,
+        // A member takes all entries of a request or none.
+        AppendEntriesResponse::PartialSuccess(_) => false,
+        AppendEntriesResponse::Conflict => previous.is_some(),
+        AppendEntriesResponse::HigherVote(vote) => vote_fits(vote),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::{CommittedLeaderId, Entry};
+
+    const OWN: Id = 1;
+    const LEADER: Id = 2;
+
+    fn at(term: u64, index: u64) -> LogId<Id> {
+        LogId::new(CommittedLeaderId::new(term, LEADER), index)
+    }
+
+    fn append(previous: LogId<Id>, ids: &[LogId<Id>], commit: LogId<Id>) -> AppendEntriesRequest<Types> {
+        AppendEntriesRequest {
+            vote: Vote::new_committed(3, LEADER),
+            prev_log_id: Some(previous),
+            entries: ids.iter().map(|id| Entry { log_id: *id, payload: EntryPayload::Blank }).collect(),
+            leader_commit: Some(commit),
+        }
+    }
+
+    #[test]
+    fn only_entries_that_continue_the_log_reach_raft() {
+        let fits = |append| request(&RegistryRequest::Append(OWN, append), OWN, Some(at(2, 5))).is_ok();
+        let good = || append(at(2, 5), &[at(2, 6), at(3, 7)], at(2, 6));
+        assert!(fits(good()) && fits(append(at(1, 2), &[], at(3, 90))));
+        assert!(!fits(append(at(2, 5), &[at(2, 7)], at(2, 5))), "a gap");
+        assert!(!fits(append(at(2, 5), &[at(1, 6)], at(1, 4))), "a term falls");
+        assert!(!fits(append(at(2, 5), &[at(3, 6)], at(2, 90))), "the commit is beyond the log");
+        assert!(!fits(append(at(2, 3), &[at(3, 4)], at(3, 4))), "it replaces an applied entry");
+        assert!(!fits(append(at(3, u64::MAX), &[], at(2, 5))));
+        assert!(!fits(AppendEntriesRequest { vote: Vote::new_committed(u64::MAX, LEADER), ..good() }));
+        assert!(!fits(AppendEntriesRequest { vote: Vote::new_committed(3, OWN), ..good() }));
+        let mut no_address = good();
+        let members = serde_json::from_str(r#"{"configs":[[1]],"nodes":{}}"#).expect("it is JSON");
+        no_address.entries[0].payload = EntryPayload::Membership(members);
+        assert!(!fits(no_address));
+    }
+
+    #[test]
+    fn only_responses_that_fit_their_request_reach_raft() {
+        assert!(append_response_fits(&AppendEntriesResponse::Conflict, Some(at(1, 1))));
+        assert!(!append_response_fits(&AppendEntriesResponse::Conflict, None));
+        assert!(!append_response_fits(&AppendEntriesResponse::PartialSuccess(Some(at(1, 90))), None));
+        assert!(!append_response_fits(&AppendEntriesResponse::HigherVote(Vote::new(u64::MAX, LEADER)), None));
+    }
+}
