@@ -20,6 +20,10 @@ pub enum Item {
     Copied(SlotName, Position),
     /// Records of the log are missing here.
     Gap,
+    /// Internal: the entries of the last slot end early, because its data is damaged. Earlier versions cannot decode this,
+    /// and so do not take that slot for whole.
+    #[doc(hidden)]
+    Damaged,
 }
 
 /// What a record of a log does to one slot.
@@ -40,6 +44,7 @@ const SLOT: u8 = 4;
 const RECORD: u8 = 5;
 const COPIED: u8 = 6;
 const GAP: u8 = 7;
+const DAMAGED: u8 = 8;
 
 pub fn put_entry(out: &mut Vec<u8>, element: bool, key: &[u8], value: Option<&[u8]>) {
     out.push(if element { ELEMENT } else { 0 } | if value.is_none() { REMOVED } else { 0 });
@@ -73,6 +78,7 @@ impl Item {
             Item::Slot(slot, at) => put_slot(out, SLOT, *slot, *at),
             Item::Copied(slot, at) => put_slot(out, COPIED, *slot, *at),
             Item::Gap => out.push(GAP),
+            Item::Damaged => out.push(DAMAGED),
             Item::Record(Record { slot, at, time_ms, cut_ms, body }) => {
                 put_slot(out, RECORD, *slot, *at);
                 varint::put(out, *time_ms);
@@ -102,8 +108,8 @@ impl Items {
             let key = (tag & ELEMENT != 0, self.text()?);
             return Some(Item::Entry(key, if tag & REMOVED == 0 { Some(self.text()?) } else { None }));
         }
-        if tag == GAP {
-            return Some(Item::Gap);
+        if tag == GAP || tag == DAMAGED {
+            return Some(if tag == GAP { Item::Gap } else { Item::Damaged });
         }
         let slot = (TableId(self.number()?), Slot(self.number()?));
         let at = Position { index: self.number()?, term: self.number()? };

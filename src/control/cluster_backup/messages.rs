@@ -26,7 +26,7 @@ pub enum Request {
     KeepCut,
     /// Answered by the last payloads of `KeepCut`.
     KeptCuts,
-    /// Answered by a `Stream` that has each slot, followed by its entries.
+    /// Answered by a `Stream` that has each slot, followed by its entries, and by `Item::Damaged` if some are lost.
     ReadSlots(#[serde(with = "all_as_text")] TableSlots),
     /// Answered by a `Stream` of these slots' records.
     ReadLog {

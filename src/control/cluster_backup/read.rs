@@ -56,7 +56,12 @@ fn read_snapshot(snapshot: &ReplicationSnapshot, slots: &TableSlots, out: &mut O
                 sent = out.send_if_full();
                 sent.is_ok()
             });
-            read.map_err(|error| format!("slot {} of table {}: {error}", slot.0, table.0)).and(sent)?;
+            match read {
+                Ok(()) => sent?,
+                // The slots that follow may be of other tables, which must not suffer.
+                Err(error) if error.is_damage() => Item::Damaged.put(&mut out.items),
+                Err(error) => return Err(format!("slot {} of table {}: {error}", slot.0, table.0)),
+            }
         }
         Ok(())
     })

@@ -128,10 +128,7 @@ impl Agent {
             self.show(job, &status);
             Ok::<Status, String>(status)
         };
-        let is_due = |status: &Status| {
-            job == Job::Archive
-                || now_ms().abs_diff(status.moment_ms) >= interval_ms(every_ms, status.error.is_some())
-        };
+        let is_due = |status: &Status| job == Job::Archive || is_backup_due(status, every_ms, now_ms());
         if !is_due(&read()?) || Instant::now() < not_before {
             return Ok(None);
         }
@@ -152,6 +149,10 @@ impl Agent {
         let others = self.node.status.snapshot().nodes;
         Cutter::new(login, kind, own.into_iter().chain(others.iter().map(ToString::to_string)).collect())
     }
+}
+
+fn is_backup_due(last: &Status, every_ms: u64, time_ms: u64) -> bool {
+    time_ms.abs_diff(last.moment_ms) >= interval_ms(every_ms, last.error.is_some())
 }
 
 fn interval_ms(every_ms: u64, has_failed: bool) -> u64 {
@@ -264,5 +265,23 @@ impl Host for Turn {
             tracing::warn!(why, "the other nodes do not know how far the cluster is backed up");
         }
         *locked(&self.status) = status;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_lacks_a_table_is_repeated_after_an_hour_at_the_latest() {
+        let (minute, hour, day) = (60_000, 3_600_000, 86_400_000);
+        let whole = Status { moment_ms: day, ..Status::default() };
+        let partial = Status { error: Some("it lacks the table cache".into()), ..whole.clone() };
+        for (last, every_ms, after_ms) in
+            [(&whole, day, day), (&partial, day, hour), (&partial, minute, minute)]
+        {
+            assert!(!is_backup_due(last, every_ms, day + after_ms - 1), "{last:?}, every {every_ms}");
+            assert!(is_backup_due(last, every_ms, day + after_ms), "{last:?}, every {every_ms}");
+        }
     }
 }

@@ -7,7 +7,6 @@ use super::writing::Writing;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::limits::cluster_backup::{CUT_EVERY, CUTS_KEPT_BYTES, CUTS_MAX, STALL_MAX};
-use haypile_base::slot::set;
 use haypile_base::util::locked;
 use haypile_replication::protocol::position::Position;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -236,12 +235,7 @@ impl Archive<'_> {
             self.expired_ms = time_ms;
             self.expire(config.cluster_archive_days)?;
         }
-        // Missing slots would keep all records since their node has failed.
-        set::each(&last.missing.0).for_each(|name| self.writing.manifest.slot_mut(name).next = None);
-        let mut outdated = self.writing.manifest.outdated();
-        for name in outdated.extract_if(.., |(table, slot)| set::holds(&last.missing.0, *table, *slot)) {
-            self.writing.manifest.slot_mut(name).end = None;
-        }
+        let outdated = self.writing.manifest.bound_logs(&last.missing.0);
         if !outdated.is_empty() && !is_closed {
             self.writing.read_bases(last, outdated)?;
         }

@@ -180,12 +180,10 @@ fn show(repository: &Repository) -> Result<ExitCode, String> {
         let from = repository.manifest(*first)?.all_moments().first().copied().unwrap_or(0);
         let last = repository.manifest(*last)?;
         println!("an archive from {} to {}", shown(from), shown(last.last_moment()));
+        let settings = repository.settings(&last)?;
         for table in last.lacking_at(last.last_moment()).into_keys() {
-            let reach = last
-                .last_with
-                .get(&table)
-                .map_or("is not in it".into(), |ms| format!("only to {}", shown(*ms)));
-            println!("{} {reach}", named(&repository.settings(&last)?, &[table].into()));
+            let reach = last.last_with.get(&table).map(|ms| format!("only to {}", shown(*ms)));
+            println!("{} {}", named(&settings, &[table].into()), reach.as_deref().unwrap_or("is not in it"));
         }
         return Ok(ExitCode::SUCCESS);
     }

@@ -19,6 +19,8 @@ pub struct Read {
     pub bases: Vec<(SlotName, Base)>,
     /// The slots whose last base cannot be read.
     pub unreadable: Vec<(SlotName, String)>,
+    /// The slots of which the node has lost some entries.
+    pub damaged: Vec<SlotName>,
     /// Why the node has not sent all slots.
     pub failure: Option<String>,
 }
@@ -74,6 +76,11 @@ impl Reader<'_> {
             let mut layers = self.layers_to_keep(name);
             let Compared { transactions, unreadable, next } = self.compare(&layers, &mut stream, out)?;
             layers.extend(out.end_extent()?);
+            if next == Some(Item::Damaged) {
+                read.damaged.push(name);
+                item = stream.next_item()?;
+                continue;
+            }
             item = next;
             match unreadable {
                 Some(why) => read.unreadable.push((name, why)),

@@ -1,6 +1,6 @@
 //! A manifest: where each slot's data is in a location, and which moments can be restored from that.
 
-use haypile_base::slot::set::TableSlots;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::backups::{SavedTable, Settings};
 use haypile_cluster::map::all_as_text;
@@ -240,6 +240,17 @@ impl Manifest {
         old.map(|(name, _)| name).collect()
     }
 
+    /// Returns the outdated slots that can get a new base. Those that are `missing` lose their end instead, since they
+    /// would keep all records since their node has failed.
+    pub(super) fn bound_logs(&mut self, missing: &TableSlots) -> Vec<SlotName> {
+        set::each(missing).for_each(|name| self.slot_mut(name).next = None);
+        let mut outdated = self.outdated();
+        for name in outdated.extract_if(.., |(table, slot)| set::holds(missing, *table, *slot)) {
+            self.slot_mut(name).end = None;
+        }
+        outdated
+    }
+
     /// Forgets the extents that are lost, so that the slots that need them are read anew. Returns how many these are.
     pub fn forget(&mut self, mut is_lost: impl FnMut(Extent) -> bool) -> usize {
         let (last_lost, mut count) = (self.logs.iter().rfind(|log| is_lost(**log)).map(|log| log.run), 0);
@@ -255,5 +266,40 @@ impl Manifest {
             }
         }
         count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVED: SlotName = (TableId(0), Slot(0));
+    const MISSING: SlotName = (TableId(1), Slot(0));
+    const END: Position = Position { index: 5, term: 1 };
+
+    /// Both slots need its only log.
+    fn with_log(bytes: u64) -> Manifest {
+        let slots = || vec![SavedSlot { end: Some(END), ..SavedSlot::default() }];
+        Manifest {
+            tables: [(SERVED.0, slots()), (MISSING.0, slots())].into(),
+            logs: vec![Extent { run: 1, from: 0, bytes }],
+            next_run: 2,
+            ..Manifest::default()
+        }
+    }
+
+    #[test]
+    fn a_missing_slot_keeps_the_logs_only_while_they_are_short() {
+        let (mut short, missing) = (with_log(1), set::of([MISSING]));
+        assert!(short.bound_logs(&missing).is_empty());
+        assert_eq!(short.slot_mut(MISSING).end, Some(END));
+
+        let mut long = with_log(RECORDS_MIN_BYTES);
+        // Its records will not reach this base while its node is down.
+        long.slot_mut(MISSING).next = Some(Base { at: Position { index: 6, ..END }, ..Base::default() });
+        assert_eq!(long.bound_logs(&missing), [SERVED]);
+        long.slot_mut(SERVED).next = Some(Base { at: END, ..Base::default() });
+        long.trim();
+        assert!(long.logs.is_empty());
     }
 }

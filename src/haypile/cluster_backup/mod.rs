@@ -9,6 +9,7 @@
 //!    (`manifest`, `repository`, `blocks`). Nothing in it says which node had the slot.
 //! 3. The records up to a cut are read from the logs of whichever nodes have them (`records`). Slots for which that fails,
 //!    or whose records have grown too long, get a new base (`bases`). It is stored as its difference from the last one.
+//!    A slot that cannot send one costs only its own table (`damaged`).
 //! 4. A cut that all slots of some table have reached is a *moment*. The manifest that lists it is written last (`writing`).
 //! 5. A restore merges the base and the records of each slot, and decides the transactions that were being committed
 //!    (`moment`, `changes`, `merge`). It sends the entries to the slot's primary, while the map keeps clients away
@@ -30,6 +31,7 @@ mod bases;
 mod blocks;
 mod changes;
 mod cut;
+mod damaged;
 mod load;
 mod manifest;
 mod merge;

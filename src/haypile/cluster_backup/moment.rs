@@ -207,7 +207,7 @@ impl<'r> Moment<'r> {
         if !self.lacking.is_empty() {
             verdict += &format!(", but without {}", named(&self.settings, &self.lacking_tables()));
         }
-        let is_whole = self.refuse(&self.failed_tables()).and(data.check_decided());
+        let is_whole = self.refuse(&self.failed_tables()).and(data.check_decided(false));
         is_whole.map_err(|why| format!("{verdict}: {why}")).map(|()| verdict)
     }
 }
@@ -234,8 +234,8 @@ pub(super) struct Data<'m> {
 }
 
 impl Data<'_> {
-    pub fn check_decided(&self) -> Result<(), String> {
-        match self.is_in_doubt {
+    pub fn check_decided(&self, accepts_torn: bool) -> Result<(), String> {
+        match self.is_in_doubt && !accepts_torn {
             false => Ok(()),
             true => Err("a transaction was being committed whose decision is in a table that this moment lacks, so it may \
                 come back in part. Choose another moment with --at, or pass --accept-torn".into()),
@@ -385,5 +385,81 @@ pub fn each_record<E: From<String>>(
     match gaps.is_empty() {
         true => Ok(()),
         false => Err(format!("the archive lacks changes {}", gaps.join(", and ")).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::manifest::{Partial, Slots};
+    use super::super::repository::print_stuck;
+    use super::*;
+    use haypile_base::slot::{Slot, SlotHash};
+    use haypile_cluster::backups::SavedTable;
+    use haypile_storage::store::effects::{BodyWriter, Origin};
+    use haypile_storage::store::transaction_records::{PREPARE, RecordNames};
+    use haypile_storage::store::varint;
+
+    const SAVED: SlotName = (TableId(0), Slot(0));
+    const SKIPPED: SlotName = (TableId(1), Slot(0));
+
+    /// A prepare record in `SAVED` that is decided in `home`, as the store's FORMAT.md has it.
+    fn prepare_record(home: SlotName) -> Item {
+        let change = Change::Put(Row::string(vec![7_u8]));
+        let effect = Effect { table: SAVED.0, slot: SAVED.1, name: "k".into(), change, existed: None };
+        let (mut body, mut value, mut row) = (Vec::new(), Vec::<u8>::new(), Vec::new());
+        BodyWriter::new(&mut body, Origin::TRANSACTION).effect(&effect);
+        let (table, slot) = (u64::from(home.0.0), u64::from(home.1.0));
+        for number in [1, table, slot, u64::from(Origin::TRANSACTION.0), body.len() as u64] {
+            varint::put(&mut value, number);
+        }
+        value.extend_from_slice(&body);
+        Row::string(value).encode_into(&mut row);
+        let name = RecordNames::default().name(SlotHash::Crc32 { slots: 1 }, SAVED.1, 9, PREPARE);
+        Item::Entry((false, name), Some(Bytes::from(row)))
+    }
+
+    /// Writes a backup that has only that record.
+    fn backup(dir: &Path, home: SlotName) -> Result<Repository, String> {
+        let repository = Repository::open(&dir.display().to_string(), true, print_stuck)?;
+        repository.claim("shop", Kind::Backups)?;
+        let table = |number: TableId| SavedTable {
+            number,
+            name: format!("table{}", number.0),
+            slots: 1,
+            copies: 1,
+            consistency: "async".into(),
+            is_single: false,
+            max_disk_bytes: None,
+            password: None,
+            is_skipped: number == SKIPPED.0,
+        };
+        let settings = Settings { tables: vec![table(SAVED.0), table(SKIPPED.0)], ..Settings::default() };
+        let mut manifest = Manifest {
+            partial: Some(Partial { moments: vec![1], lacking: Slots(set::of([SKIPPED])) }),
+            settings: repository.add_settings(1, &settings)?,
+            ..Manifest::default()
+        };
+        manifest.set_tables(&settings, None);
+        let mut out = repository.writer(2);
+        out.put(&prepare_record(home))?;
+        manifest.slot_mut(SAVED).base.transactions = out.finish()?;
+        assert!(repository.add_manifest(1, &manifest)?);
+        Ok(repository)
+    }
+
+    #[test]
+    fn only_a_transaction_that_is_decided_in_a_lacking_table_needs_accept_torn() -> Result<(), String> {
+        for (home, is_torn) in [(SKIPPED, true), (SAVED, false)] {
+            let dir = tempfile::tempdir().expect("there is a directory for temporary files");
+            let repository = backup(dir.path(), home)?;
+            let moment = Moment::choose(&repository, None)?;
+            let data = moment.read([SAVED.0].into(), dir.path())?;
+            for refusal in [data.check_decided(false).err(), moment.verify(dir.path()).err()] {
+                assert_eq!(refusal.map(|why| why.contains("--accept-torn")), is_torn.then_some(true));
+            }
+            data.check_decided(true)?;
+            assert!(data.entries(SAVED)?.next_entry()?.is_none(), "nothing undecided is restored");
+        }
+        Ok(())
     }
 }

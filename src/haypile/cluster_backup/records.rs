@@ -121,7 +121,9 @@ impl<'c> Follower<'c> {
                     }
                     Item::Copied(slot, at) => drop(terms.insert(slot, at.term)),
                     Item::Gap => terms.clear(),
-                    Item::Entry(..) | Item::Slot(..) => return Err(Failure::Node(stream.node.unexpected())),
+                    Item::Entry(..) | Item::Slot(..) | Item::Damaged => {
+                        return Err(Failure::Node(stream.node.unexpected()));
+                    }
                 }
             }
         }

@@ -93,9 +93,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         println!("that is {seconds} seconds before --at: there is no moment in between");
     }
     let (empty, data) = (&moment.lacking_tables() & &tables, moment.read(tables, &options.within)?);
-    if !options.accept_torn {
-        data.check_decided()?;
-    }
+    data.check_decided(options.accept_torn)?;
     if !empty.is_empty() {
         println!("it has no keys of {}", named(&moment.settings, &empty));
     }

@@ -3,11 +3,12 @@
 
 use super::bases::{Read, Reader};
 use super::cut::{Cut, Cutter};
+use super::damaged::Damaged;
 use super::manifest::{Extent, Manifest, SavedSlot, named};
 use super::nodes::{ANSWER_WAIT, Failure, Login, Node, in_parallel};
 use super::records;
 use super::repository::Repository;
-use haypile_base::slot::set;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_cluster::backups::{Kind, Lock, Settings};
 use haypile_control::cluster_backup::messages::Request;
 use haypile_replication::protocol::position::{Position, SlotName};
@@ -36,6 +37,7 @@ pub struct Writing<'r> {
     pub is_busy: bool,
     /// Since the last moment that had each slot.
     reads: BTreeMap<SlotName, u32>,
+    damaged: Damaged,
     lock: &'r Lock,
     login: Login,
     cluster: String,
@@ -44,10 +46,14 @@ pub struct Writing<'r> {
     warn: fn(String),
 }
 
-fn lacking(manifest: &Manifest, cut: &Cut) -> Vec<SlotName> {
-    let is_readable = |(table, slot): &SlotName| {
-        !manifest.skipped.contains(table) && !set::holds(&cut.missing.0, *table, *slot)
-    };
+fn lacking(manifest: &Manifest, cut: &Cut, damaged: &TableSlots) -> Vec<SlotName> {
+    let failed = set::union(&cut.missing.0, damaged);
+    // Without another table there is no moment to go on to, so the damage stays the reason for the failure.
+    let has_others =
+        manifest.tables.keys().any(|table| !manifest.skipped.contains(table) && !failed.contains_key(table));
+    let left_out = if has_others { &failed } else { &cut.missing.0 };
+    let is_readable =
+        |(table, slot): &SlotName| !manifest.skipped.contains(table) && !set::holds(left_out, *table, *slot);
     manifest
         .slots()
         .filter(|(_, slot)| slot.end.is_none())
@@ -84,6 +90,7 @@ impl<'r> Writing<'r> {
             has_ended: false,
             is_busy: true,
             reads: BTreeMap::new(),
+            damaged: Damaged::default(),
             lock,
             login,
             cluster,
@@ -123,7 +130,7 @@ impl<'r> Writing<'r> {
 
     /// The slots that need a new base, and could send one at this cut.
     pub fn lacking(&self, cut: &Cut) -> Vec<SlotName> {
-        lacking(&self.manifest, cut)
+        lacking(&self.manifest, cut, &self.damaged.left_out(self.kind, Instant::now()))
     }
 
     /// What the last moment lacks, although it should have it.
@@ -145,6 +152,7 @@ impl<'r> Writing<'r> {
         // All records of a table that was added a moment ago are in the logs, and a base would leave a gap.
         let is_new = self.kind == Kind::Archive && !self.manifest.tables.is_empty();
         self.manifest.set_tables(&last.settings, is_new.then(Position::default));
+        self.damaged.retain(|name| self.manifest.slot(name).is_some());
         self.manifest.trim();
         let (mut next, began, stored_bytes) =
             (self.manifest.clone(), Instant::now(), self.repository.stored_bytes());
@@ -152,7 +160,8 @@ impl<'r> Writing<'r> {
         next.first_run = std::mem::replace(&mut self.manifest.next_run, next.next_run);
         self.is_busy = self.kind == Kind::Backups || began.elapsed() > BUSY_AFTER;
         followed.inspect_err(|_| self.discard(next.first_run, stored_bytes))?;
-        let is_unfinished = !lacking(&next, last).is_empty();
+        let damaged = self.damaged.left_out(self.kind, Instant::now());
+        let is_unfinished = !lacking(&next, last, &damaged).is_empty();
         // A backup has only one moment, so that waits for all that can be read.
         next.partial.take_if(|_| self.kind == Kind::Backups && is_unfinished);
         next.note_moments();
@@ -199,7 +208,7 @@ impl<'r> Writing<'r> {
         }
     }
 
-    /// Reads bases of some of these slots from their primaries at a cut. Fails if it gets none.
+    /// Reads bases of some of these slots from their primaries at a cut. Fails if it gets none, and gives up none.
     pub fn read_bases(&mut self, cut: &Cut, slots: Vec<SlotName>) -> Result<(), Failure> {
         if slots.iter().any(|slot| self.reads.get(slot) >= Some(&READS_MAX)) {
             self.has_ended = true;
@@ -225,11 +234,16 @@ impl<'r> Writing<'r> {
                 Err(why) => Ok(Read { failure: Some(why), ..Read::default() }),
             }
         });
-        let (mut count, mut failure, mut stored) = (0, None, Ok(()));
+        let (mut count, mut failure, mut stored, mut damaged) = (0, None, Ok(()), TableSlots::new());
         for read in all.into_iter().filter_map(|read| read.map_err(|why| stored = Err(why)).ok()) {
             count += read.bases.len() + read.unreadable.len();
             failure = failure.or(read.failure.clone());
+            damaged = set::union(&damaged, &set::of(read.damaged.iter().copied()));
             self.take(read);
+        }
+        if !damaged.is_empty() {
+            count += self.give_up(cut, &damaged);
+            failure = Some(format!("slots {} are damaged on their primary", set::shown_all(&damaged)));
         }
         if failure.is_some() || stored.is_err() {
             self.discard(first_run, stored_bytes);
@@ -242,6 +256,28 @@ impl<'r> Writing<'r> {
         }
     }
 
+    /// Notes that these slots are damaged. Returns how many of them are no longer waited for from now on.
+    fn give_up(&mut self, cut: &Cut, damaged: &TableSlots) -> usize {
+        let mut given_up = Vec::new();
+        for name in set::each(damaged) {
+            let table = cut.settings.tables.iter().find(|table| table.number == name.0);
+            if self.damaged.note(name, table.map_or(1, |table| table.copies), Instant::now()) {
+                // With an end, it would keep all records since a base that nothing can replace.
+                let slot = self.manifest.slot_mut(name);
+                (slot.end, slot.next) = (None, None);
+                given_up.push(name);
+            }
+        }
+        let count = given_up.len();
+        if count > 0 {
+            (self.warn)(format!(
+                "slots {} are damaged on their primary, so their table is not saved until they are healed or salvaged",
+                set::shown_all(&set::of(given_up))
+            ));
+        }
+        count
+    }
+
     fn take(&mut self, Read { bases, unreadable, .. }: Read) {
         if let Some((_, why)) = unreadable.first() {
             (self.warn)(format!(
@@ -252,6 +288,7 @@ impl<'r> Writing<'r> {
         unreadable.into_iter().for_each(|(name, _)| *self.manifest.slot_mut(name) = SavedSlot::default());
         for (name, base) in bases {
             *self.reads.entry(name).or_default() += 1;
+            self.damaged.forget(name);
             match self.manifest.slot_mut(name) {
                 // The cuts that wait may be older than the new base.
                 SavedSlot { end: Some(end), next, .. } if !end.is_after(base.at) => *next = Some(base),

@@ -1,7 +1,11 @@
 //! Backups and an archive that lack a table: one that has failed, or one that is left out on purpose.
 
 use super::archive::now;
-use super::{backup, contents, fill, haypile, in_table, location, refused, restore_table, stored_bytes};
+use super::{
+    backup, contents, fill, haypile, in_table, location, one_node, refused, restore_table, stored_bytes,
+};
+use haypile_tests::damage::flip_in;
+use haypile_tests::filling::noise;
 use haypile_tests::harness::{Options, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, take_writes};
@@ -96,6 +100,28 @@ fn so_does_the_archive_which_takes_the_table_up_again() {
     {
         let back = restore_table(&cluster, &format!("{place} {arguments}"));
         assert_same(&contents(&cluster.nodes[0], table), &contents(&cluster.nodes[0], back));
+    }
+}
+
+#[test]
+fn a_damaged_slot_costs_a_backup_only_its_own_table() {
+    let (mut cluster, (_dir, place)) = (one_node(), location());
+    cluster.must("table add cache --copies 1");
+    fill(&mut cluster.nodes[0].client(), 100, 10);
+    fill(&mut in_table(&cluster.nodes[0], 1), 1, 200_000);
+    // After this the value is in a file, and in no cache.
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].restart();
+    cluster.await_served();
+    // A block in the middle of a long string borders on no other slot.
+    let middle = &noise(0, 200_000)[100_000..100_016];
+    eventually("a file has the value", || flip_in(&cluster.nodes[0], middle) > 0);
+    // The second backup builds on the first, and must not take the part that was read for the whole slot.
+    for _ in 0..2 {
+        let said =
+            refused(cluster.tool(&format!("backup {place}")), "not complete: it lacks the table cache");
+        assert!(said.contains("are damaged on their primary"), "{said}");
+        refused(haypile(&format!("backup verify {place}")), "with 100 keys, but without the table cache");
     }
 }
 
