@@ -95,7 +95,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.node }} keeps standing still, and hands its slots to other nodes"
-      action: "Check its machine for swapping, CPU throttling and other load."
+      action: "Check its machine for a slow disk, swapping, CPU throttling and other load."
   - alert: HaypileFollowerBehind
     expr: haypile_follower_behind_records > 100000
     for: 5m

@@ -44,7 +44,7 @@ pub struct Health {
     pub stalled_ms: u64,
 }
 
-/// The times for which a process has lately stood still.
+/// The times for which a process, one of its cores or its disk has lately stood still.
 #[derive(Debug, Default)]
 pub struct Stalls {
     /// When each has ended, and its length.
@@ -54,7 +54,7 @@ pub struct Stalls {
 }
 
 impl Stalls {
-    /// A timer has fired `late_ms` too late.
+    /// A timer, a core or a sync was `late_ms` too late.
     pub fn note(&mut self, late_ms: u64, now_ms: u64) {
         self.recent.retain(|(ended_ms, _)| now_ms < ended_ms + WINDOW_MS);
         if late_ms >= STALL_MIN_MS {

@@ -1,4 +1,4 @@
-//! Nodes that answer, and cannot serve: their disks are full, they stall, or they have no majority.
+//! Nodes that answer, and cannot serve: their disks are full or slow, they stall, or they have no majority.
 //!
 //! Looks for: slots that stay with such a node, or are passed around; a status that calls them served; waits that add up.
 
@@ -9,6 +9,7 @@ use haypile_tests::filling::{each, fill, noise};
 use haypile_tests::harness::{Options, Server};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, eventually, metrics, take_writes};
+use haypile_tests::preload::preload;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -131,6 +132,106 @@ fn a_primary_that_keeps_stalling_hands_over_and_loses_no_write() {
     });
     eventually("it has its share again", || is_balanced(&cluster.tool("status").0, 3));
     assert_kept(&cluster.nodes[0], &writers.stop());
+}
+
+/// A node is slow while the directory SLOW has a file with its process id.
+const IS_SLOW: &str = r#"
+    #include <stdio.h>
+    #include <string.h>
+    #include <sys/prctl.h>
+    #include <sys/syscall.h>
+    #include <time.h>
+    #include <unistd.h>
+    static int is_slow(void) {
+        char path[4096];
+        sprintf(path, "SLOW/%d", getpid());
+        return !access(path, F_OK);
+    }
+"#;
+
+const SLOW_SYNCS: &str = r"
+    int fdatasync(int file) {
+        if (is_slow()) usleep(300000);
+        return syscall(SYS_fdatasync, file);
+    }
+";
+
+/// A core stands still for 0.8 s of each second, and all other threads go on.
+const BLOCKED_CORES: &str = r#"
+    int clock_gettime(clockid_t clock, struct timespec *now) {
+        static __thread time_t last;
+        char name[16];
+        if (time(0) != last) {
+            last = time(0);
+            prctl(PR_GET_NAME, name);
+            if (!strncmp(name, "core-", 5) && is_slow()) usleep(800000);
+        }
+        return syscall(SYS_clock_gettime, clock, now);
+    }
+"#;
+
+fn hands_over_when_slow(source: &str, appendfsync: &'static str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (_library, under) = preload(&(IS_SLOW.replace("SLOW", dir.path().to_str().unwrap()) + source));
+    let cluster = Cluster::start(3, &Options { under, ..Options::shards(1).appendfsync(appendfsync) });
+    let slow = dir.path().join(cluster.nodes[0].pid().to_string());
+    let writers = Writers::start(&[cluster.nodes[1].address(), cluster.nodes[2].address()], "w", false);
+    writers.await_more(100);
+    std::fs::write(&slow, "").unwrap();
+    let began = Instant::now();
+    eventually("it has handed over", || cluster.primary_slots(0).is_empty());
+    println!("it has handed over after {:.1?}", began.elapsed());
+    writers.await_more(500);
+    assert!(cluster.tool("status").0.contains(&format!("{} keeps stalling", cluster.nodes[0].address())));
+    std::fs::remove_file(slow).unwrap();
+    assert_kept(&cluster.nodes[1], &writers.stop());
+}
+
+#[test]
+fn a_primary_whose_clients_wait_for_its_disk_hands_over() {
+    hands_over_when_slow(SLOW_SYNCS, "always");
+}
+
+#[test]
+fn a_primary_whose_core_keeps_blocking_hands_over() {
+    hands_over_when_slow(BLOCKED_CORES, "everysec");
+}
+
+/// Acknowledged writes per second.
+fn rate(writers: &Writers) -> f64 {
+    let (began, before) = (Instant::now(), writers.count());
+    sleep(Duration::from_secs(3));
+    (writers.count() - before) as f64 / began.elapsed().as_secs_f64()
+}
+
+#[test]
+#[ignore = "compares rates, and needs an idle machine"]
+fn writes_are_back_at_four_fifths_of_their_rate_within_fifteen_seconds() {
+    for consistency in ["async", "majority"] {
+        for fault in ["a full disk", "stalls"] {
+            let Some(disk) = SmallDisk::mount(400, 1) else { return };
+            let cluster = on_disks(&["--cluster-consistency", consistency], std::slice::from_ref(&disk));
+            let writers =
+                Writers::start(&[cluster.nodes[1].address(), cluster.nodes[2].address()], "w", false);
+            writers.await_more(1_000);
+            let before = rate(&writers);
+            let later = || {
+                sleep(Duration::from_secs(12));
+                rate(&writers)
+            };
+            let after = if fault == "stalls" {
+                stalling(&cluster.nodes[..1], later)
+            } else {
+                disk.fill();
+                write_until_full(&cluster, 0);
+                later()
+            };
+            println!(
+                "{consistency}, {fault}: {before:.0} writes a second before, {after:.0} in seconds 12 to 15"
+            );
+            assert!(after >= 0.8 * before);
+        }
+    }
 }
 
 #[test]

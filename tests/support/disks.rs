@@ -225,10 +225,15 @@ impl Writers {
         Writers { stops, count, threads }
     }
 
+    /// How many writes are acknowledged.
+    pub fn count(&self) -> usize {
+        self.count.load(Relaxed)
+    }
+
     /// Waits until so many more writes are acknowledged.
     pub fn await_more(&self, writes: usize) {
-        let before = self.count.load(Relaxed);
-        eventually("writes are acknowledged", || self.count.load(Relaxed) >= before + writes);
+        let before = self.count();
+        eventually("writes are acknowledged", || self.count() >= before + writes);
     }
 
     pub fn stop(mut self) -> Vec<Written> {

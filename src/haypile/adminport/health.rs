@@ -251,7 +251,7 @@ fn of_present(seen: &SeenNode, wanted: usize, epoch: u32, problems: &mut Vec<Pro
     }
     if report.stalls {
         let state = if wanted > 0 { State::Bad } else { State::Warning };
-        let doing = "It hands its slots to copies that do better. Check its machine for swapping, throttling and load.";
+        let doing = "It hands its slots to copies that do better. Check its machine for a slow disk, swapping and load.";
         problems.push(problem(
             format!("stalls {id}"),
             state,
