@@ -41,6 +41,9 @@ fn fails_over_despite_a_leak(options: &Options) {
     assert_eq!(client.ask("EXISTS refused"), Value::Int(0));
     let mut administrator = cluster.nodes[1].client();
     assert!(administrator.info("rejected_connections") > 0);
+    let clients = administrator.ask("CLIENT LIST").said();
+    let of_nodes: Vec<_> = clients.lines().filter(|line| line.contains(" cmd=haypile-cluster ")).collect();
+    assert!(!of_nodes.is_empty() && of_nodes.iter().all(|line| line.contains(" flags=e ")), "{of_nodes:?}");
     assert!(administrator.ask("CLIENT KILL TYPE normal").int().unwrap() > 10);
     eventually("there is room", || cluster.nodes[1].client().ask("GET key1") == Value::bulk("v"));
 }

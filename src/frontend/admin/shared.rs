@@ -78,9 +78,15 @@ pub(super) fn may_be_node(ctx: &Ctx<'_>) -> bool {
     user.is_free || user.name == if masteruser.is_empty() { DEFAULT } else { masteruser }
 }
 
+/// Heartbeats, elections and repairs must go on when clients have taken all of `maxmemory-clients`.
+fn reserve_memory(ctx: &mut Ctx<'_>) {
+    ctx.session.no_evict |= may_be_node(ctx);
+}
+
 /// `HAYPILE-CLUSTER request`, `HAYPILE-CLUSTER SHARED request` for one about the shared state,
 /// `HAYPILE-CLUSTER BACKUP request payload`, or what `cluster_parameters` reads.
 fn cluster_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    reserve_memory(ctx);
     let last = Bytes::copy_from_slice(args.get(args.len() - 1));
     match args.len() {
         2 => Ok(replication_request(ctx, ReplicationRequest::Cluster(last))),
@@ -122,6 +128,7 @@ fn cluster_parameters(args: &Args<'_>) -> Result<BTreeMap<String, Option<String>
 
 /// `HAYPILE-REGISTRY request`.
 fn registry_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
+    reserve_memory(ctx);
     let text = Bytes::copy_from_slice(args.get(1));
     Ok(match may_be_node(ctx) {
         true => replication_request(ctx, ReplicationRequest::Registry(text)),
@@ -134,6 +141,7 @@ fn damage_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
     if !may_be_node(ctx) && !args.is(1, "status") && !args.is(1, "scrub") {
         return Err(ONLY_NODES);
     }
+    reserve_memory(ctx);
     let words = (1..args.len()).map(|at| Bytes::copy_from_slice(args.get(at)));
     Ok(replication_request(ctx, ReplicationRequest::Damage(words.collect())))
 }
