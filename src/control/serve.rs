@@ -68,7 +68,7 @@ impl Hub {
                 drop(change);
                 match &hub.cluster {
                     Some(cluster) => cluster::run(cluster.clone()).await,
-                    None => settle(cores, roles).await,
+                    None => ((), ()) = tokio::join!(settle(cores, roles), roles.note_copied()),
                 }
             }
         });

@@ -2,7 +2,7 @@
 
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::power::{Files, files, log_dir, put_back};
-use haypile_tests::nodes::{assert_same, caught_up, eventually, replicate};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, pk, replicate};
 use haypile_tests::old::succeeds;
 use std::fs;
 use std::path::PathBuf;
@@ -82,6 +82,53 @@ fn nor_those_that_it_has_yet_to_drop() {
     new.kill9();
     new.restart();
     assert_eq!(after_recovery(&new), ["first", "first"]);
+}
+
+fn order(node: &Server, command: &str) {
+    assert_eq!(pk(node.address(), command), "OK", "{command}");
+}
+
+/// As `nodes`, in sharding mode.
+fn sharded_nodes() -> (Server, Server) {
+    let options = Options::shards(2).with(&["--instance-mode", "sharding", "--binlog-segment-bytes", "1MiB"]);
+    let (primary, replica) = (Server::start(options.clone()), Server::start(options));
+    order(&primary, "ADDSLOTS 0-1023");
+    order(&replica, &format!("TAKESLOTS 0-1023 127.0.0.1 {}", primary.port()));
+    eventually("it follows", || pk(replica.address(), "INFO SLOT 0").contains("kConnected"));
+    write_to_both(&primary, &["MSET {low} first {red} first"]);
+    (primary, replica)
+}
+
+#[test]
+fn a_primary_in_sharding_mode_recovers_from_a_replica_that_has_restarted_too() {
+    let (mut primary, mut replica) = sharded_nodes();
+    let is_flushed = |line: &&str| line.contains("persisted_lsn=") && !line.contains("persisted_lsn=0,");
+    eventually("both shards are flushed", || {
+        primary.client().info_text().lines().filter(is_flushed).count() == 2
+    });
+    let on_disk = OnDisk::of(&primary);
+    write_to_both(&primary, &["MSET {low} second {red} second"]);
+    on_disk.cut_power(&mut primary);
+    replica.kill9();
+    replica.restart();
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["second", "second"]);
+}
+
+/// The replica still follows other slots, so its INFO does not tell that it was promoted.
+#[test]
+fn a_primary_in_sharding_mode_takes_nothing_of_another_history_after_a_clean_stop() {
+    let (mut primary, replica) = sharded_nodes();
+    primary.terminate();
+    order(&replica, "SLOTSSLAVEOF NO ONE 512-1023");
+    assert_eq!(replica.client().ask("SET {red} promoted"), Value::ok());
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["first", "first"]);
+    assert!(fs::read_to_string(primary.log_path()).unwrap().contains("may be another history"));
+    write_to_both(&primary, &["SET {low} second"]);
+    eventually("it keeps its own, and follows the rest", || {
+        after_recovery(&replica) == ["second", "promoted"]
+    });
 }
 
 /// Nothing on the primary's disk tells that the records of the second shard are its own.

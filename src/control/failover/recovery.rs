@@ -9,9 +9,9 @@
 //! A replica has whole transactions, so this node takes all that a replica has more, or nothing. Only slots whose disk
 //! was given up take whatever there is.
 
+use super::asking::{ANSWER_WAIT, Answer, Asker};
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
-use crate::common::wire::Wire;
 use crate::primary::replica_list::Left;
 use crate::primary::replicas::Replicas;
 use crate::replica::discard::Discard;
@@ -22,26 +22,19 @@ use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::sometimes;
 use haypile_base::term::TERM_CHANCE_BITS;
-use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_io::peer::PeerNode;
-use haypile_replication::protocol::PROTOCOL;
-use haypile_replication::protocol::handshake::{CaptureMode, Subscriber as Greeting};
 use haypile_replication::protocol::position::Positions;
 use haypile_replication::protocol::status::Link as LinkState;
-use haypile_replication::protocol::wire::{Identity, Message, Subscribe};
 use haypile_storage::binlog::{self, LogError, RealDisk};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::Path;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How long to wait for unreachable replicas after a reboot, when the network may need a moment. Without a
 /// reboot each is asked once.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
-/// How long a replica may take to send its positions.
-const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// How often it is checked whether everything has arrived, and whether a replica can be reached.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
@@ -49,14 +42,6 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// it. Lost records came later, so they cannot have an older term.
 /// None for a shard whose disk was given up.
 type LastTerms = BTreeMap<ShardId, Option<u64>>;
-
-/// What a replica says of itself.
-struct Answer {
-    positions: Vec<SlotPosition>,
-    incomplete: Incomplete,
-    /// It has had no other primary since it last had all of this node's data.
-    is_sure: bool,
-}
 
 pub struct Recovery<'h> {
     pub cores: &'h Cores,
@@ -76,7 +61,7 @@ impl Recovery<'_> {
         while !waiting.is_empty() {
             let mut failed = Vec::new();
             for replica in waiting {
-                let took = self.recover_from(&replica, &terms, left.stopped).await;
+                let took = self.recover_from(&replica, &terms, &left).await;
                 if std::mem::replace(&mut offset, self.cores.offset()) != offset {
                     moved_at = Instant::now();
                 }
@@ -120,35 +105,63 @@ impl Recovery<'_> {
         self.replicas.note_left();
     }
 
-    /// Waits for however long it takes until some replica has sent the shards that were set aside, since they would
-    /// otherwise be served empty. Returns whether it had any records.
+    /// Waits for however long it takes until replicas have sent the shards that were set aside, since they would
+    /// otherwise be served empty. Returns whether they had any records.
     async fn recover_set_aside(&self, left: &Left, terms: &LastTerms) -> bool {
-        let mut reasons = BTreeMap::new();
+        let Asker { slots, set_aside: mut lacking, .. } = self.asker(left);
+        // Outside sharding mode no slots are named, and any replica has all of them.
+        if slots.is_some() && lacking.is_empty() {
+            return false;
+        }
+        let (mut reported, mut taken) = (String::new(), false);
         loop {
+            let mut failures = Vec::new();
             for replica in &left.followers {
-                let take = async {
-                    let answer =
-                        self.ask_soon(replica).await?.ok_or("it is no replica of this node any more")?;
-                    if answer.incomplete.concerns(None) {
-                        return Err("it is in a full sync".into());
+                let why = match self.take_set_aside(replica, terms, left).await {
+                    Ok((took, copied)) => {
+                        taken |= took;
+                        lacking = set::without(&lacking, &copied);
+                        if lacking.is_empty() {
+                            return taken;
+                        }
+                        format!("it has no copy of {} that is known to be whole", set::shown_all(&lacking))
                     }
-                    self.take(replica, &self.choose(answer, terms).await.0).await
+                    Err(why) => why,
                 };
-                match take.await {
-                    Ok(took) => return took,
-                    Err(why) if reasons.insert(replica, why.clone()).as_ref() == Some(&why) => {}
-                    Err(why) => {
-                        tracing::error!(%replica, why, "clients get LOADING until a replica has sent the shards that were set aside. To go on without their keys, stop this node and delete its file `followers`")
-                    }
-                }
+                failures.push(format!("{replica}: {why}"));
+            }
+            // Only now, since the next replica may have had what the first lacked.
+            let why = failures.join("; ");
+            if why != reported {
+                tracing::error!(
+                    why,
+                    "clients get LOADING until a replica has sent the shards that were set aside. To go on without their keys, stop this node and delete its file `followers`"
+                );
+                reported = why;
             }
             sleep(ANSWER_WAIT).await;
         }
     }
 
-    async fn ask_soon(&self, replica: &Peer) -> Result<Option<Answer>, String> {
-        let asked = timeout(ANSWER_WAIT, self.ask(replica)).await;
-        asked.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())
+    /// Returns whether the replica had any records, and `Answer::copied`.
+    async fn take_set_aside(
+        &self,
+        replica: &Peer,
+        terms: &LastTerms,
+        left: &Left,
+    ) -> Result<(bool, TableSlots), String> {
+        let answer = self.asker(left).about_set_aside(replica).await?;
+        let (theirs, _) = self.choose(&answer, terms).await;
+        Ok((self.take(replica, &theirs).await?, answer.copied))
+    }
+
+    fn asker(&self, left: &Left) -> Asker {
+        let (slots, map) =
+            (self.cores.node.assigned().as_deref().map(Assignment::own), self.cores.node.map());
+        let own = slots.iter().flat_map(set::each);
+        let set_aside =
+            set::of(own.filter(|(_, slot)| left.set_aside && left.lost.contains(&map.shard_of(*slot))));
+        Asker { config: self.cores.config(), own: self.cores.node.identity(), slots, set_aside }
     }
 
     /// How long to wait for a replica that has sent no records. One that still responds is only slow, and may
@@ -164,19 +177,18 @@ impl Recovery<'_> {
     }
 
     /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
-    async fn recover_from(
-        &self,
-        replica: &Peer,
-        terms: &LastTerms,
-        has_stopped: bool,
-    ) -> Result<bool, String> {
+    async fn recover_from(&self, replica: &Peer, terms: &LastTerms, left: &Left) -> Result<bool, String> {
         // In sharding mode a replica does not say whom it has followed, and a clean stop may have been for a failover.
-        let may_be_sure = !has_stopped || self.cores.node.assigned().is_none();
-        let (theirs, takes_all) = match self.ask_soon(replica).await? {
-            Some(answer) => {
-                self.choose(Answer { is_sure: answer.is_sure && may_be_sure, ..answer }, terms).await
+        let may_be_sure = !left.stopped || self.cores.node.assigned().is_none();
+        let (theirs, takes_all) = match self.asker(left).about_records(replica).await? {
+            Some(mut answer) => {
+                answer.is_sure &= may_be_sure;
+                self.choose(&answer, terms).await
             }
-            None => (Vec::new(), false),
+            None => {
+                tracing::info!(%replica, "it is no replica of this node any more");
+                (Vec::new(), false)
+            }
         };
         let took = self.take(replica, &theirs).await?;
         if !takes_all {
@@ -187,7 +199,7 @@ impl Recovery<'_> {
     }
 
     /// The positions to catch up with, and whether the replica has nothing more than that.
-    async fn choose(&self, answer: Answer, terms: &LastTerms) -> (Vec<SlotPosition>, bool) {
+    async fn choose(&self, answer: &Answer, terms: &LastTerms) -> (Vec<SlotPosition>, bool) {
         let (ahead, map) = (self.ahead(&answer.positions).await, self.cores.node.map());
         let last = |at: &SlotPosition| terms.get(&map.shard_of(at.slot)).copied().unwrap_or(Some(0));
         let is_incomplete = |at: &SlotPosition| answer.incomplete.concerns(Some(&slots_of(&[*at])));
@@ -265,49 +277,6 @@ impl Recovery<'_> {
         }
         terms
     }
-
-    /// None if it is no replica of this node any more.
-    async fn ask(&self, replica: &Peer) -> io::Result<Option<Answer>> {
-        let own = self.cores.node.assigned().as_deref().map(Assignment::own);
-        let mut node = PeerNode::connect(&self.cores.config(), &replica.host, replica.port).await?;
-        let info = node.ask(&["INFO", "replication"]).await?.map_err(io::Error::other)?;
-        let field =
-            |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
-        let primary = field("master_replid:");
-        // In sharding mode a replica does not report the ids of its primaries.
-        let is_ours = own.is_some() || primary == self.cores.node.run_id;
-        // A replica that has restarted and not reached a primary yet reports its own id.
-        let is_replica = is_ours || node.node_id().await? == primary.as_bytes();
-        if !field("role:").contains("slave") || !is_replica {
-            tracing::info!(%replica, "it is no replica of this node any more");
-            return Ok(None);
-        }
-        let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();
-        let greeted = node.ask(&["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &greeting]).await?;
-        greeted.map_err(io::Error::other)?;
-        let (stream, first) = node.into_parts();
-        let mut wire = Wire::new(stream, &first);
-        wire.queue(&Message::Subscribe(self.subscription(own)));
-        let mut positions = read_positions(&mut wire).await?;
-        let slots = self.cores.node.identity().placement.slots();
-        positions.retain(|at| at.slot.0 < slots);
-        let incomplete = match field("incomplete_slots:") {
-            "" => Incomplete::Nothing,
-            "all" => Incomplete::Node,
-            slots => Incomplete::Slots(
-                set::parse_all(slots).map_err(|_| io::Error::other("its INFO is not understood"))?.into(),
-            ),
-        };
-        let is_sure = is_ours && field("is_eligible_for_master_election:") == "true";
-        Ok(Some(Answer { positions, incomplete, is_sure }))
-    }
-
-    fn subscription(&self, slots: Option<TableSlots>) -> Subscribe {
-        let Identity { placement, tables, crc16, node, slot_counts } = self.cores.node.identity();
-        let slots_per_table = placement.slots();
-        let (positions, rewinds) = (Vec::new(), Vec::new());
-        Subscribe { tables, slots_per_table, crc16, node, slot_counts, slots, positions, rewinds }
-    }
 }
 
 fn slots_of(positions: &[SlotPosition]) -> TableSlots {
@@ -318,26 +287,4 @@ fn slots_of(positions: &[SlotPosition]) -> TableSlots {
 fn begun_term(log: &Path) -> Result<u64, LogError> {
     let segments = binlog::segments(&RealDisk, log)?;
     Ok(segments.last().and_then(|newest| newest.header.as_ref()).map_or(0, |header| header.term))
-}
-
-/// Reads the positions of all slots, which a new capture is sent before the first record.
-async fn read_positions(wire: &mut Wire) -> io::Result<Vec<SlotPosition>> {
-    let (mut positions, mut streams, mut begun) = (Vec::new(), None, 0);
-    loop {
-        wire.flush().map_err(io::Error::other)?;
-        wire.ready().await?;
-        wire.read().map_err(io::Error::other)?;
-        while let Some(message) = wire.next().map_err(io::Error::other)? {
-            match message {
-                Message::Welcome { streams: count, .. } => streams = Some(count),
-                Message::CopyBegin { slots, .. } => positions.extend(slots),
-                Message::StreamFrom { .. } => begun += 1,
-                Message::Refused { why } => return Err(io::Error::other(why)),
-                _ => {}
-            }
-            if streams == Some(begun) {
-                return Ok(positions);
-            }
-        }
-    }
 }

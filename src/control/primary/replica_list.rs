@@ -12,13 +12,15 @@ use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use serde::{Deserialize, Serialize};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
+#[doc(hidden)]
+pub use crate::failover::asking::Asker;
 pub use haypile_base::config::unsynced::boot_id;
 
 const FORMAT: u32 = 1;
@@ -74,13 +76,8 @@ pub struct ReplicaList {
     replicas: Mutex<BTreeSet<Peer>>,
     /// The ends of the logs when the last replica left, until they are on disk.
     left: RefCell<Option<Vec<(ShardId, Lsn)>>>,
-    /// `Left::lost`, until the replicas were asked.
-    lost: RefCell<BTreeSet<ShardId>>,
-    /// The same for `Left::unserved_terms`, `Left::rebooted`, `Left::stopped` and `Left::set_aside`.
-    unserved_terms: RefCell<BTreeSet<u64>>,
-    has_rebooted: Cell<bool>,
-    has_stopped: Cell<bool>,
-    set_aside: Cell<bool>,
+    /// What the start has found beside the replicas, until they were asked.
+    found: RefCell<Left>,
 }
 
 fn read_file(data_dir: &Path) -> io::Result<Option<ListFile>> {
@@ -143,33 +140,27 @@ fn path(data_dir: &Path) -> PathBuf {
 
 impl ReplicaList {
     pub fn new(data_dir: &Path) -> ReplicaList {
-        let Left { followers, lost, unserved_terms, rebooted, stopped, set_aside } = read(data_dir);
-        let replicas = Mutex::new(followers.into_iter().collect());
-        let (lost, unserved_terms, has_rebooted) = (lost.into(), unserved_terms.into(), rebooted.into());
-        ReplicaList {
-            file: path(data_dir),
-            replicas,
-            left: RefCell::default(),
-            lost,
-            unserved_terms,
-            has_rebooted,
-            has_stopped: stopped.into(),
-            set_aside: set_aside.into(),
+        let mut found = read(data_dir);
+        let replicas = Mutex::new(std::mem::take(&mut found.followers).into_iter().collect());
+        ReplicaList { file: path(data_dir), replicas, left: RefCell::default(), found: RefCell::new(found) }
+    }
+
+    fn stored(&self, replicas: &BTreeSet<Peer>) -> ListFile {
+        let found = self.found.borrow();
+        ListFile {
+            format: FORMAT,
+            // Until the replicas were asked, the next start must wait for them as this one does.
+            boot: if found.rebooted { "earlier".into() } else { boot_id() },
+            followers: replicas.iter().map(ToString::to_string).collect(),
+            stopped: false,
+            set_aside: found.set_aside,
+            lost: found.lost.iter().map(|shard| shard.0).collect(),
+            unserved_terms: found.unserved_terms.clone(),
         }
     }
 
     async fn write(&self, replicas: &BTreeSet<Peer>) {
-        let stored = ListFile {
-            format: FORMAT,
-            // Until the replicas were asked, the next start must wait for them as this one does.
-            boot: if self.has_rebooted.get() { "earlier".into() } else { boot_id() },
-            followers: replicas.iter().map(ToString::to_string).collect(),
-            stopped: false,
-            set_aside: self.set_aside.get(),
-            lost: self.lost.borrow().iter().map(|shard| shard.0).collect(),
-            unserved_terms: self.unserved_terms.borrow().clone(),
-        };
-        let file = self.file.clone();
+        let (file, stored) = (self.file.clone(), self.stored(replicas));
         if let Err(error) = blocking(move || stored.write(&file).map_err(|error| error.to_string())).await {
             tracing::warn!(%error, "writing the list of replicas failed: after a power failure, they may not be asked");
         }
@@ -185,7 +176,8 @@ impl ReplicaList {
 
     pub async fn note_unserved(&self, terms: &BTreeSet<u64>) {
         let listed = self.replicas.lock().await;
-        if self.unserved_terms.replace(terms.clone()) != *terms {
+        let before = std::mem::replace(&mut self.found.borrow_mut().unserved_terms, terms.clone());
+        if before != *terms {
             self.write(&listed).await;
         }
     }
@@ -193,10 +185,8 @@ impl ReplicaList {
     /// From now on the node's own records count, also in the shards that were lost.
     pub async fn note_asked(&self) {
         let listed = self.replicas.lock().await;
-        let (lost, unserved_terms) = (self.lost.take(), self.unserved_terms.take());
-        self.has_rebooted.set(false);
-        self.set_aside.set(false);
-        if self.has_stopped.take() || !lost.is_empty() || !unserved_terms.is_empty() {
+        let found = self.found.take();
+        if found.stopped || !found.lost.is_empty() || !found.unserved_terms.is_empty() {
             self.write(&listed).await;
         }
     }

@@ -30,6 +30,7 @@
 //! **Key by key**, as under Codis: see `codis`.
 
 pub mod change;
+mod copied;
 mod deadlock;
 pub mod digest;
 pub mod moves;

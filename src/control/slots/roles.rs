@@ -5,6 +5,7 @@
 //! here can still write the slot.
 
 use super::change::{Change, Changes};
+use super::copied::Copied;
 use crate::common::cores::Cores;
 use crate::replica::discard::Discard;
 use crate::replica::links::{Link, LinkTo, Links};
@@ -35,8 +36,11 @@ pub struct Roles {
     /// In a cluster: slots that are copied over separate links, because a link delivers no records for its
     /// other slots during a full sync.
     apart: RefCell<TableSlots>,
+    /// In a cluster: slots that this node leads, and does not serve until a replica has copied them.
+    awaiting_copies: RefCell<TableSlots>,
     /// Slots of links that have ended before everything was copied.
     unfinished: RefCell<TableSlots>,
+    copied: Copied,
     /// By the node that slots are being moved to: why it is not known whether it has taken over.
     unsettled: RefCell<BTreeMap<Arc<Peer>, String>>,
 }
@@ -58,12 +62,14 @@ struct SlotLink {
 impl Roles {
     pub fn new(cores: Rc<Cores>, changes: Rc<Changes>, links: Rc<Links>) -> Roles {
         Roles {
+            copied: Copied::read(&cores.node.data_dir),
             cores,
             changes,
             links,
             primaries: Primaries::default(),
             slot_links: RefCell::default(),
             apart: RefCell::default(),
+            awaiting_copies: RefCell::default(),
             unfinished: RefCell::default(),
             unsettled: RefCell::default(),
         }
@@ -79,6 +85,9 @@ impl Roles {
     /// failure.
     pub fn offered(&self, to: Option<NodeId>) -> TableSlots {
         let mut offered = self.assigned().own();
+        for leaving in self.assigned().leaving().values() {
+            offered = set::union(&offered, &set::common(leaving, &self.awaiting_copies.borrow()));
+        }
         let incomplete = self.incomplete_for(to);
         for SlotLink { slots, arriving, link } in self.slot_links.borrow().values() {
             let facts = link.facts();
@@ -90,7 +99,24 @@ impl Roles {
                 if !facts.complete || is_chain && is_behind { arriving } else { &TableSlots::new() };
             offered = set::union(&offered, &set::without(&set::without(slots, unknown), &incomplete));
         }
+        let copied = set::without(&to.map(|to| self.copied.of(&to)).unwrap_or_default(), &incomplete);
+        for replicated in self.assigned().replicated().values() {
+            offered = set::union(&offered, &set::common(replicated, &copied));
+        }
         self.cores.without_failed(offered)
+    }
+
+    /// Outside a cluster: keeps the file `copied` up to date. Runs until the process ends.
+    pub async fn note_copied(&self) {
+        let synced = |of: &SlotLink| {
+            let facts = Some(of.link.facts()).filter(|facts| facts.complete && facts.caught_up)?;
+            Some((facts.node?, set::without(&of.slots, &facts.missing)))
+        };
+        let mut changes = self.cores.slot_changes();
+        loop {
+            self.copied.add(|| self.slot_links.borrow().values().filter_map(synced).collect()).await;
+            changes.changed().await.expect("the cores have the sender");
+        }
     }
 
     /// The slots that a node is not sent until their full sync has ended. Their own primary is: it asks for them only to
@@ -146,6 +172,23 @@ impl Roles {
     /// In a cluster, before roles change: sets the slots that are copied over separate links.
     pub fn copy_apart(&self, slots: TableSlots) {
         *self.apart.borrow_mut() = slots;
+    }
+
+    /// Whether `copy_apart` with these slots would leave all links as they are.
+    pub fn copies_apart(&self, slots: &TableSlots) -> bool {
+        let apart = self.apart.borrow();
+        let is_same = |replicated| set::common(replicated, slots) == set::common(replicated, &apart);
+        *slots == *apart || self.assigned().replicated().values().all(is_same)
+    }
+
+    /// In a cluster, before roles change: sets the slots that replicas may copy although this node does not serve them.
+    pub fn await_copies(&self, slots: TableSlots) {
+        *self.awaiting_copies.borrow_mut() = slots;
+        self.cores.note_slots_changed();
+    }
+
+    pub fn awaiting_copies(&self) -> TableSlots {
+        self.awaiting_copies.borrow().clone()
     }
 
     /// The separate links for slots that are being copied.
@@ -278,6 +321,7 @@ impl Roles {
             "in a cluster, only `begin_terms` makes a primary"
         );
         self.check_links(&next);
+        self.copied.remove(discard).await;
         // The new term begins after all records that came from other nodes.
         let gained = self.cores.shards_of(gained.values().flatten());
         self.cores.ask_these(&gained, |_| Replicate::BeginTerm).await;
@@ -379,6 +423,7 @@ impl Roles {
     async fn empty(&self, slots: &TableSlots) {
         invariant!(!set::meet(slots, &self.assigned().here()), "only slots that were given up are emptied");
         invariant!(!set::meet(slots, &self.linked()), "no link writes slots that are being emptied");
+        self.copied.remove(slots).await;
         let mut positions = self.cores.positions().await;
         positions.retain(|at| set::holds(slots, at.table, at.slot));
         positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));

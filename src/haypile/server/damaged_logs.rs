@@ -18,6 +18,7 @@ use haypile_storage::binlog::salvage::{NewLog, finish_install};
 use haypile_storage::binlog::{LogError, LogOptions, Lsn, RealDisk, Resume};
 use haypile_storage::store::{Inspected, StoreError, StoreHead};
 use std::error::Error;
+use std::io;
 use std::path::PathBuf;
 
 /// Of a new log. They are small, since the disk must hold both logs.
@@ -48,9 +49,7 @@ impl ShardLog {
     pub fn replace(&self, data: &DataDir, rule: Keep) -> Result<PathBuf, Box<dyn Error>> {
         let mut new = NewLog::begin(&self.log, Lsn(self.head.persisted_lsn))?;
         sift((&self.log, &self.head), rule, |record| new.append(record))?;
-        // Both would claim that the node has more of its primary's writes than it has.
-        saved_offset::discard(&data.path)?;
-        remove_if_there(data.path.join("redis-stream"))?;
+        forget_offsets(data)?;
         data.disks.mark_log_replaced(self.log.shard)?;
         Ok(new.install()?)
     }
@@ -60,6 +59,13 @@ impl ShardLog {
         let outcome = sift((&self.log, &self.head), Keep::BeforeDamage, |_| Ok(()))?;
         Ok(outcome.gaps == 0 && outcome.kept == 0 && self.head.whole_floor == 0)
     }
+}
+
+/// Must precede dropping records. These files would claim that the node has more of its primary's writes than it has.
+pub(super) fn forget_offsets(data: &DataDir) -> io::Result<()> {
+    saved_offset::discard(&data.path)?;
+    remove_if_there(data.path.join("copied"))?;
+    remove_if_there(data.path.join("redis-stream"))
 }
 
 /// Must precede any use of the logs.

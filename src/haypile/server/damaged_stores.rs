@@ -4,20 +4,21 @@
 //! They must run, since the same may have befallen all of them. Each would then begin empty.
 
 use super::Purpose;
-use super::damaged_logs::ShardLog;
+use super::damaged_logs::{ShardLog, forget_offsets};
 use super::datadir::{DataDir, note_lost};
+use super::slot_copies;
 use crate::node_login;
 use dial::client::Reply;
 use haypile_base::config::{Config, InstanceMode};
 use haypile_base::error::Fault;
 use haypile_base::limits::OTHER_COPY_WAIT;
 use haypile_base::slot::ShardId;
-use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::assignment::{Assignment, Peer};
 use haypile_base::slot::set::SlotSet;
-use haypile_base::util::files::remove_if_there;
 use haypile_control::other_members;
-use haypile_control::primary::replica_list;
-use haypile_control::replica::{incomplete, saved_offset};
+use haypile_control::primary::replica_list::{self, Asker};
+use haypile_control::replica::incomplete;
+use haypile_engine::routing::files;
 use haypile_io::tls::rules::TlsRules;
 use haypile_storage::binlog::LogError;
 use std::collections::BTreeMap;
@@ -40,27 +41,26 @@ enum Role {
     /// With its id.
     Member(String),
     Primary,
-    /// With this node's id.
-    Replica(String),
+    Replica,
 }
 
 impl OtherCopy {
     /// Whether it runs, and still has that role.
-    fn check(&self, config: &Config) -> Result<(), String> {
+    fn check(&self, config: &Config, data: &DataDir) -> Result<(), String> {
+        if matches!(self.role, Role::Replica) {
+            let asker = Asker::before_start(config, (data.identity.id.as_str(), &data.placement), None)?;
+            return asker.copied_by_replica(&self.address).map(drop);
+        }
         let server = node_login::at(config, &self.address.host, self.address.port)?;
         let info = match server.ask_once(ANSWER_WAIT, &["INFO"]).map_err(|why| why.to_string())? {
             Reply::Text(info) => String::from_utf8_lossy(&info).into_owned(),
             _ => return Err("its INFO is not understood".into()),
         };
         let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-        // A replica that has restarted and not reached a primary yet reports its own id.
-        let follows =
-            |id: &str| field("role:") == "slave" && [id, field("run_id:")].contains(&field("master_replid:"));
         match &self.role {
             _ if field("incomplete_slots:") == "all" => Err("it is in a full sync".into()),
             Role::Member(id) if field("run_id:") != id => Err("another node has its address".into()),
             Role::Primary if field("loading:") != "0" => Err("it is loading".into()),
-            Role::Replica(id) if !follows(id) => Err("it is no replica of this node any more".into()),
             _ => Ok(()),
         }
     }
@@ -98,17 +98,18 @@ pub(super) fn replace(
     };
     let damaged: Vec<_> = data.placement.shards().filter_map(|shard| Some((shard, damage(shard)?))).collect();
     let Some((_, first)) = damaged.first() else { return Ok(false) };
-    let refused = |why: String| Fault::new(first, why);
-    let slots = damaged.iter().flat_map(|(shard, _)| data.placement.slots_of(*shard)).collect();
-    let copies = other_copies(config, data, &slots).map_err(|why| refused(why.to_string()))?;
-    let Some(copies) = copies.filter(|copies| purpose == Purpose::Serve && !copies.iter().any(Vec::is_empty))
-    else {
-        return Err(refused(format!("no other node is known to have all of its slots. {}", way_out(config))));
-    };
+    let slots: SlotSet = damaged.iter().flat_map(|(shard, _)| data.placement.slots_of(*shard)).collect();
+    // In a cluster, the map says where the copies are.
+    let roles = if config.cluster.is_empty() { files::read(&files::path(&data.path))? } else { None };
     tracing::warn!(damage = first, "a shard cannot be opened: looking for its other copies");
-    await_running(config, &copies).map_err(|why| {
-        refused(format!("its other copies cannot be had ({why}). Start their nodes, and then this one. If they are lost: {}", way_out(config)))
-    })?;
+    // The recovery will wait for the slots of a disk that was given up, too.
+    let lost = replica_list::read(&data.path).lost.into_iter().filter(|_| roles.is_some());
+    let needed = lost.flat_map(|shard| data.placement.slots_of(shard)).chain(slots.clone()).collect();
+    find_copies((config, purpose), data, roles.as_ref(), &needed).map_err(|why| Fault::new(first, why))?;
+    if let Some(roles) = &roles {
+        let noted = slot_copies::note_incomplete(data, roles, &slots);
+        noted.map_err(|why| Fault::new("setting a shard aside", why))?;
+    }
     for (shard, damage) in &damaged {
         let kept = set_aside(config, data, *shard).map_err(|why| Fault::new("setting a shard aside", why))?;
         tracing::error!(damage, kept = %kept.display(), "a shard is set aside, and copied from other nodes. Delete its files afterwards");
@@ -121,6 +122,35 @@ fn missing_log(data: &DataDir, shard: ShardId) -> Option<String> {
     let error = ShardLog::open(data, shard).ok()?.read().err()?;
     matches!(error, LogError::Emptied { .. })
         .then(|| format!("reading the log of shard {}: {error}", shard.0))
+}
+
+/// Fails with what to do, unless running nodes have all these slots. `roles`: in sharding mode without a cluster.
+fn find_copies(
+    (config, purpose): (&Config, Purpose),
+    data: &DataDir,
+    roles: Option<&Assignment>,
+    slots: &SlotSet,
+) -> Result<(), String> {
+    let way_out = way_out(config);
+    let alone = format!("no other node is known to have all of its slots. {way_out}");
+    let silent = |why: String| {
+        format!(
+            "its other copies cannot be had ({why}). Start their nodes, and then this one. If they are lost: {way_out}"
+        )
+    };
+    let is_sharded = config.cluster.is_empty() && config.instance_mode == InstanceMode::Sharding;
+    // A directory that has run in the other mode has not had the copies that this mode would look for.
+    if purpose != Purpose::Serve || is_sharded != roles.is_some() {
+        return Err(alone);
+    }
+    if let Some(roles) = roles {
+        let lacking =
+            patiently(config, || slot_copies::lacking(config, data, roles, slots)).map_err(silent)?;
+        return if lacking.is_empty() { Ok(()) } else { Err(slot_copies::refusal(&lacking, way_out)) };
+    }
+    let copies = other_copies(config, data, slots).map_err(|why| why.to_string())?;
+    let copies = copies.filter(|copies| !copies.iter().any(Vec::is_empty)).ok_or(alone)?;
+    await_running(config, data, &copies).map_err(silent)
 }
 
 fn way_out(config: &Config) -> &'static str {
@@ -148,10 +178,7 @@ fn other_copies(
             groups.into_iter().map(|of| of.into_iter().filter_map(member).collect()).collect()
         }));
     }
-    if config.instance_mode == InstanceMode::Sharding {
-        return Ok(None);
-    }
-    let replica = |address| OtherCopy { address, role: Role::Replica(id.clone()) };
+    let replica = |address| OtherCopy { address, role: Role::Replica };
     Ok(Some(vec![match config.primary()? {
         Some((host, port)) => vec![OtherCopy { address: Peer { host, port }, role: Role::Primary }],
         None => replica_list::read(&data.path).followers.into_iter().map(replica).collect(),
@@ -159,23 +186,31 @@ fn other_copies(
 }
 
 /// Until one node with each part runs.
-fn await_running(config: &Config, copies: &[Vec<OtherCopy>]) -> Result<(), String> {
-    TlsRules::default().load(config)?;
-    let (began, mut left) = (Instant::now(), Vec::from_iter(copies));
-    loop {
+fn await_running(config: &Config, data: &DataDir, copies: &[Vec<OtherCopy>]) -> Result<(), String> {
+    let mut left = Vec::from_iter(copies);
+    patiently(config, || {
         let mut answers = BTreeMap::new();
         let mut runs = |copy: &OtherCopy| {
-            answers.entry(copy.address.clone()).or_insert_with(|| copy.check(config)).is_ok()
+            answers.entry(copy.address.clone()).or_insert_with(|| copy.check(config, data)).is_ok()
         };
         left.retain(|copies| !copies.iter().any(&mut runs));
         let Some(copies) = left.first() else { return Ok(()) };
-        if began.elapsed() > OTHER_COPY_WAIT {
-            let failure = |copy: &OtherCopy| {
-                Some(format!("{}: {}", copy.address, answers.get(&copy.address)?.as_ref().err()?))
-            };
-            return Err(copies.iter().filter_map(failure).collect::<Vec<_>>().join("; "));
+        let failure = |copy: &OtherCopy| {
+            Some(format!("{}: {}", copy.address, answers.get(&copy.address)?.as_ref().err()?))
+        };
+        Err(copies.iter().filter_map(failure).collect::<Vec<_>>().join("; "))
+    })
+}
+
+/// Asks again for as long as the other nodes may need to start.
+fn patiently<T>(config: &Config, mut ask: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    TlsRules::default().load(config)?;
+    let began = Instant::now();
+    loop {
+        match ask() {
+            Err(_) if began.elapsed() <= OTHER_COPY_WAIT => sleep(ASK_EVERY),
+            answer => return answer,
         }
-        sleep(ASK_EVERY);
     }
 }
 
@@ -183,9 +218,7 @@ fn set_aside(config: &Config, data: &DataDir, shard: ShardId) -> Result<PathBuf,
     if config.primary()?.is_some() {
         incomplete::note(&data.path, None)?;
     }
-    // Both would claim that the node has more of its primary's writes than it has.
-    saved_offset::discard(&data.path)?;
-    remove_if_there(data.path.join("redis-stream"))?;
+    forget_offsets(data)?;
     replica_list::note_set_aside(&data.path)?;
     note_lost(&data.path, &data.placement, &[shard].into())?;
     Ok(data.disks.set_aside(shard)?)

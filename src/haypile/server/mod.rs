@@ -19,6 +19,7 @@ mod placing;
 mod pools;
 mod reserve;
 mod signals;
+mod slot_copies;
 mod start;
 #[cfg(test)]
 mod tests;

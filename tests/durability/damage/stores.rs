@@ -5,7 +5,7 @@
 use haypile_tests::filling::{existing, fill};
 use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
-use haypile_tests::nodes::{assert_same, caught_up, eventually, pk, replicate, take_writes};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, pk, replicate, take_writes};
 use haypile_tests::simulator::in_simulated_time;
 use std::fs;
 use std::path::PathBuf;
@@ -125,6 +125,97 @@ fn a_primary_does_not_serve_the_shard_empty_if_its_replica_goes_away() {
     replica.restart();
     eventually("it serves", || primary.answers());
     assert_eq!(existing(&mut primary.client(), "key", 0..KEYS), KEYS);
+}
+
+fn sharded() -> Server {
+    Server::start(Options::shards(2).with(&["--instance-mode", "sharding"]))
+}
+
+fn order(node: &Server, command: &str) {
+    assert_eq!(pk(node.address(), command), "OK", "{command}");
+}
+
+fn follow(replica: &Server, primary: &Server, slots: &str) {
+    order(replica, &format!("TAKESLOTS {slots} 127.0.0.1 {}", primary.port()));
+    eventually("it follows", || pk(replica.address(), &format!("INFO SLOT {slots}")).contains("kConnected"));
+}
+
+fn set_confirmed(primary: &Server, key: &str, value: &str) {
+    let mut client = primary.client();
+    assert_eq!(client.ask(&format!("SET {key} {value}")), Value::ok());
+    assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
+}
+
+fn has(node: &Server, key: &str, value: &str) -> bool {
+    node.client().ask(&format!("GET {key}")) == Value::bulk(value)
+}
+
+/// `low` is in slot 161, on the first shard. The second has `green` in 545, `blue` in 692 and `red` in 911.
+#[test]
+fn in_sharding_mode_each_slot_comes_from_its_own_primary_or_replica() {
+    let [mut node, one, other] = [(); 3].map(|()| sharded());
+    order(&node, "ADDSLOTS 0-767");
+    order(&one, "ADDSLOTS 768-1023");
+    follow(&one, &node, "0-639");
+    follow(&other, &node, "640-767");
+    follow(&node, &one, "768-1023");
+    let own = ["low", "green", "blue"];
+    own.iter().for_each(|key| set_confirmed(&node, key, "first"));
+    set_confirmed(&one, "red", "first");
+    node.terminate();
+    harm(&node, HARMS[0]);
+    node.restart();
+    assert!(node.data_dir().join("shard-001/set-aside-1/db").exists());
+    own.iter().for_each(|key| assert!(has(&node, key, "first"), "{key}"));
+    eventually("it has the slots that it replicates", || {
+        let said = node.client().ask("GET red");
+        assert!(!said.is_nil(), "they are not served empty");
+        said == Value::bulk("first")
+    });
+    for (replica, key) in [(&one, "green"), (&other, "blue")] {
+        assert!(has(replica, key, "first"), "{key}");
+        set_confirmed(&node, key, "second");
+        eventually("it follows again", || has(replica, key, "second"));
+        assert_eq!(info(replica, "dropped_records"), "0");
+    }
+}
+
+/// The primary of all slots, which has stopped and is damaged, and a replica of these slots.
+fn damaged_with_replica_of(slots: &str) -> (Server, Server) {
+    let (mut node, replica) = (sharded(), sharded());
+    order(&node, "ADDSLOTS 0-1023");
+    follow(&replica, &node, slots);
+    set_confirmed(&node, "red", "first");
+    eventually("it knows that its copy is whole", || replica.data_dir().join("copied").exists());
+    node.terminate();
+    harm(&node, HARMS[0]);
+    (node, replica)
+}
+
+fn is_refused_for(node: &mut Server, slots: &str) {
+    let said = node.refused_restart();
+    assert!(said.contains(&format!("no other node is known to have the slots {slots}. Put")), "{said}");
+    assert!(!node.data_dir().join("shard-001/set-aside-1").exists());
+    assert!(!node.data_dir().join("lost-slots").exists());
+}
+
+#[test]
+fn in_sharding_mode_nothing_is_set_aside_if_a_slot_has_no_replica() {
+    let (mut node, replica) = damaged_with_replica_of("0-1000");
+    is_refused_for(&mut node, "1001-1023");
+    // A slot that was promoted has another history from then on.
+    order(&replica, "SLOTSSLAVEOF NO ONE 911");
+    is_refused_for(&mut node, "911,1001-1023");
+    assert!(has(&replica, "red", "first"));
+}
+
+#[test]
+fn in_sharding_mode_a_replica_that_has_restarted_is_still_a_copy() {
+    let (mut node, mut replica) = damaged_with_replica_of("0-1023");
+    replica.terminate();
+    replica.restart();
+    node.restart();
+    assert!(has(&node, "red", "first") && has(&replica, "red", "first"));
 }
 
 #[test]
