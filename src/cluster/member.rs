@@ -53,6 +53,10 @@ pub struct Heartbeat {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_restarted: bool,
+    /// Internal: slots of the sender that the receiver is to copy over a separate link.
+    #[doc(hidden)]
+    #[serde(default, with = "all_as_text", skip_serializing_if = "TableSlots::is_empty")]
+    pub copy_apart: TableSlots,
 }
 
 /// A node's disk space, in bytes.

@@ -1,15 +1,21 @@
 //! A cluster whose logs have rolled over, and no longer have the last writes of most slots.
 //!
-//! Looks for: slots that are copied in full although their copies agree; copies that are wrongly taken to agree.
+//! Looks for: slots that are copied in full although their copies agree; copies that are wrongly taken to agree; slots that
+//! wait for the copy of others.
 
 use super::balance::is_balanced;
+use crate::cluster_faults::Ends;
+use haypile_tests::args;
 use haypile_tests::filling::{existing, fill};
-use haypile_tests::harness::{Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::power::log_dir;
 use haypile_tests::nodes::{admin_page, eventually, info, pk, take_writes};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
 
 const KEYS: usize = 3_000;
 
@@ -26,18 +32,39 @@ fn segments(node: &Server) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|of| of == "log")).collect()
 }
 
+/// Returns a client of the new table, and the command that selects it.
+fn add_table(cluster: &Cluster, arguments: &str, node: &Server) -> (Client, String) {
+    let added = cluster.must(&format!("table add {arguments}"));
+    let number = added.split_whitespace().skip_while(|word| *word != "SELECT").nth(1).unwrap();
+    let (mut client, select) = (node.client(), format!("SELECT {number}"));
+    eventually("it has the table", || client.ask(&select) == Value::ok());
+    (client, select)
+}
+
 /// Writes to a table that is removed again, until the nodes have none of their present segments.
 fn roll_logs_over(cluster: &Cluster, nodes: &[Server]) {
     let before: Vec<_> = nodes.iter().flat_map(segments).collect();
-    let added = cluster.must("table add busy --copies 1 --slots 16");
-    let number = added.split_whitespace().skip_while(|word| *word != "SELECT").nth(1).unwrap();
-    let mut client = nodes[0].client();
-    eventually("it has the table", || client.ask(&format!("SELECT {number}")) == Value::ok());
+    let (mut client, _) = add_table(cluster, "busy --copies 1 --slots 16", &nodes[0]);
     eventually("the logs have rolled over", || {
         fill(&mut client, "busy", 0..100, 60_000, &[]);
         !before.iter().any(|segment| segment.exists())
     });
     cluster.must("table remove busy --yes");
+}
+
+/// Makes the logs of the other two nodes end before what the first one, which is down, has missed.
+fn leave_behind(cluster: &mut Cluster) {
+    // Now they keep no log for it, and know of the election only from their files.
+    for node in &mut cluster.nodes[1..] {
+        node.kill9();
+        node.restart();
+    }
+    // Until then, a new table would get slots on it.
+    eventually(
+        "they miss it",
+        || matches!(cluster.tool("status"), (said, true) if said.contains("has been silent since")),
+    );
+    roll_logs_over(cluster, &cluster.nodes[1..]);
 }
 
 fn full_copies(node: &Server) -> u64 {
@@ -84,21 +111,43 @@ fn a_node_that_was_away_for_longer_than_the_logs_reach_copies_only_slots_that_we
         if is_written {
             fill(&mut cluster.nodes[1].client(), "missed", 0..KEYS, 10, &[]);
         }
-        // Now they keep no log for it, and know of the election only from their files.
-        for node in &mut cluster.nodes[1..] {
-            node.kill9();
-            node.restart();
-        }
-        // Until then, a new table would get slots on it.
-        eventually(
-            "they miss it",
-            || matches!(cluster.tool("status"), (said, true) if said.contains("has been silent since")),
-        );
-        roll_logs_over(&cluster, &cluster.nodes[1..]);
+        leave_behind(&mut cluster);
         cluster.nodes[0].restart();
         await_caught_up(&cluster);
         assert_eq!(cluster.nodes.iter().map(full_copies).sum::<u64>() > 0, is_written);
     }
+}
+
+#[test]
+fn a_full_sync_that_a_majority_needs_holds_up_no_other_slot() {
+    let mut cluster = aged_cluster(&[]);
+    let (mut large, select) =
+        add_table(&cluster, "large --slots 64 --consistency majority", &cluster.nodes[1]);
+    cluster.await_served();
+    fill(&mut large, "early", 0..100, 10, &[]);
+    cluster.nodes[0].kill9();
+    eventually("others have its slots", || cluster.tool("status").1);
+    fill(&mut large, "large", 0..KEYS, 1_000, &[]);
+    leave_behind(&mut cluster);
+    let limit_copies = |node: &Server, rate: u32| {
+        assert_eq!(node.client().ask(&format!("CONFIG SET copy-bytes-per-second {rate}")), Value::ok());
+    };
+    cluster.nodes[1..].iter().for_each(|node| limit_copies(node, 5_000));
+    cluster.nodes[0].restart();
+    eventually("it is being copied to", || cluster.nodes[1..].iter().all(|node| full_copies(node) > 0));
+    cluster.nodes[2].kill9();
+    take_writes(&cluster.nodes[..2]);
+    let why = format!("their majority needs the full sync of {}", cluster.nodes[0].address());
+    eventually("status says why", || matches!(cluster.tool("status"), (said, false) if said.contains(&why)));
+    limit_copies(&cluster.nodes[1], 0);
+    eventually("all slots are served", || cluster.tool("status").1);
+    // Over two links, the replica could get half of a transaction.
+    eventually("one link is left", || info(&cluster.nodes[1], "connected_slaves") == "1");
+    cluster.nodes[2].restart();
+    await_caught_up(&cluster);
+    let mut large = cluster.nodes[0].client();
+    assert_eq!(large.ask(&select), Value::ok());
+    assert_eq!(existing(&mut large, "large", 0..KEYS), KEYS);
 }
 
 #[test]
@@ -110,4 +159,83 @@ fn primaries_spread_out_again_without_copies_after_a_stop_of_all_nodes() {
     eventually("each has a third", || is_balanced(&cluster.tool("status").0, 3));
     await_caught_up(&cluster);
     assert_eq!(cluster.nodes.iter().map(full_copies).sum::<u64>(), 0);
+}
+
+/// Has two clients of each of these nodes write keys of all slots while `work` runs. Returns the longest time that one of
+/// them has spent on a write, with its retries.
+fn longest_wait(nodes: &[std::net::SocketAddr], work: impl FnOnce()) -> Duration {
+    let ended = AtomicBool::new(false);
+    let write = |address| {
+        let (mut client, mut longest) = (None, Duration::ZERO);
+        for key in (0..).take_while(|_| !ended.load(Relaxed)) {
+            let (began, set) = (Instant::now(), args!["SET", format!("load{}", key % 10_000), "v"]);
+            eventually("it is written", || {
+                let said = client.get_or_insert_with(|| Client::connect(address).unwrap()).call(&set);
+                said.inspect_err(|_| client = None).is_ok_and(|said| said == Value::ok())
+            });
+            longest = longest.max(began.elapsed());
+        }
+        longest
+    };
+    thread::scope(|scope| {
+        let ends = Ends(&ended);
+        let writers: Vec<_> = nodes.iter().chain(nodes).map(|node| scope.spawn(|| write(*node))).collect();
+        thread::sleep(Duration::from_secs(1));
+        work();
+        drop(ends);
+        writers.into_iter().map(|writer| writer.join().unwrap()).max().unwrap()
+    })
+}
+
+/// Stops a node and starts today's version in its place, under load. Returns the longest wait of a client, and how many
+/// full copies were begun.
+fn restart_under_load(cluster: &mut Cluster, at: usize, stop: fn(&mut Server)) -> (Duration, u64) {
+    let others = [(at + 1) % 3, (at + 2) % 3];
+    let before: u64 = others.iter().map(|other| full_copies(&cluster.nodes[*other])).sum();
+    let longest = longest_wait(&others.map(|other| cluster.nodes[other].address()), || {
+        stop(&mut cluster.nodes[at]);
+        take_writes(std::slice::from_ref(&cluster.nodes[others[0]]));
+        cluster.nodes[at].options.binary = None;
+        cluster.nodes[at].restart();
+        cluster.await_served();
+        eventually("it has caught up", || {
+            admin_page(&cluster.nodes[at], "/readyz?cluster").contains(" 200 OK")
+        });
+    });
+    (longest, cluster.nodes.iter().map(full_copies).sum::<u64>() - before)
+}
+
+/// With HAYPILE_OLD, the cluster begins with that program, and is upgraded first.
+#[test]
+#[ignore = "writes 2 GB to each of three nodes, and needs an idle machine"]
+fn two_gigabytes_are_not_copied_and_no_client_waits_long() {
+    let arguments = ["--binlog-retention-bytes", "128MiB", "--cluster-consistency", "majority"];
+    let binary = std::env::var_os("HAYPILE_OLD").map(PathBuf::from);
+    let mut cluster =
+        Cluster::start(3, &Options { binary, ..Options::shards(1).measured().with(&arguments) });
+    let (mut large, select) = add_table(&cluster, "large --consistency majority", &cluster.nodes[0]);
+    fill(&mut large, "large", 0..200_000, 10_000, &[]);
+    roll_logs_over(&cluster, &cluster.nodes);
+    if cluster.nodes[0].options.binary.is_some() {
+        for at in 0..3 {
+            let (longest, copies) = restart_under_load(&mut cluster, at, Server::terminate);
+            println!(
+                "upgrade of node {at}: the longest wait is {longest:.2?}, and {copies} copies are begun"
+            );
+        }
+        roll_logs_over(&cluster, &cluster.nodes);
+    }
+    let stops = [0, 1, 2].map(|at| ("stop", at, Server::terminate as fn(&mut Server), 500));
+    let mut failed = Vec::new();
+    for (what, at, stop, limit_ms) in stops.into_iter().chain([("kill", 0, Server::kill9 as _, 5_000)]) {
+        cluster.must("rebalance --yes");
+        eventually("it is a primary", || cluster.primary_slots(at).len() > 300);
+        let (longest, copies) = restart_under_load(&mut cluster, at, stop);
+        println!("{what} of node {at}: the longest wait is {longest:.2?}, and {copies} copies are begun");
+        failed.extend((copies > 0 || longest > Duration::from_millis(limit_ms)).then_some((what, at)));
+    }
+    let mut large = cluster.nodes[0].client();
+    assert_eq!(large.ask(&select), Value::ok());
+    assert_eq!(existing(&mut large, "large", 0..200_000), 200_000);
+    assert_eq!(failed, []);
 }

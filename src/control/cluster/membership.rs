@@ -110,20 +110,22 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
     (2 * before).max(10 * took).min(EVERY)
 }
 
+/// A node with a full or failed disk accepts no records. It must leave the group, or an election hours later could choose
+/// its old data. One that stalls would hand back what it gets, and hold up the writes of two copies.
+pub fn takes_records(cluster: &Cluster, said: &Heartbeat) -> bool {
+    let stalled_ms = cluster.stalls.borrow().total_ms();
+    said.report.as_ref().is_none_or(|of| {
+        !of.disk_full && of.failed_slots == 0 && !(of.stalls && stalls_more(of.stalled_ms, stalled_ms))
+    })
+}
+
 /// The changes that are due for the groups that this node leads. Groups that get the same members form one
 /// change, and so do all groups that keep their members.
 fn all_due(cluster: &Cluster) -> Vec<ChangedGroups> {
     let (stored, member, boot_ms) = (cluster.stored.borrow(), cluster.member.borrow(), boot_ms());
     let Some(map) = &stored.map else { return Vec::new() };
     let replicas = cluster.moves.changes.replicas.nodes();
-    // A node with a full or failed disk accepts no records. It must leave the group, or an election hours later
-    // could choose its old data. One that stalls would hand back what it gets, and hold up the writes of two copies.
-    let stalled_ms = cluster.stalls.borrow().total_ms();
-    let takes = |said: &&Heartbeat| {
-        said.report.as_ref().is_none_or(|of| {
-            !of.disk_full && of.failed_slots == 0 && !(of.stalls && stalls_more(of.stalled_ms, stalled_ms))
-        })
-    };
+    let takes = |said: &&Heartbeat| takes_records(cluster, said);
     let (leaving, boot_ids) = (cluster.leaving.borrow(), member.heartbeats(boot_ms).filter(takes));
     let boot_ids: BTreeMap<&str, &str> =
         boot_ids.map(|heartbeat| (&*heartbeat.from, &*heartbeat.start)).collect();

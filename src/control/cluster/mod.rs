@@ -22,6 +22,7 @@
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
 //! `restart.rs` has other copies confirm the data that a process finds at its start.
+//! `full_syncs.rs` keeps the slots that are being copied from holding up the others.
 //! `invariants.rs` checks the lease, the promises and the map against each other.
 
 mod balancing;
@@ -30,6 +31,7 @@ pub mod copies;
 mod copy_rate;
 mod damage;
 pub mod failed_disk;
+mod full_syncs;
 mod hand_over;
 mod health;
 mod heartbeats;
@@ -135,6 +137,7 @@ pub struct Cluster {
     unserved: RefCell<TableSlots>,
     /// Slots that are paused while their new replica groups are written to the registry.
     giving: RefCell<TableSlots>,
+    copied_apart: RefCell<full_syncs::Requests>,
     disk: Cell<Disk>,
     uses: RefCell<Uses>,
     /// The free space and the slot sizes that this node reports to the registry. None before the first
@@ -197,6 +200,7 @@ impl Cluster {
             lapsed: RefCell::default(),
             unserved: RefCell::default(),
             giving: RefCell::default(),
+            copied_apart: RefCell::default(),
             disk: Cell::default(),
             uses: RefCell::default(),
             space: RefCell::default(),
@@ -364,6 +368,7 @@ impl Cluster {
             disk: self.disk.get(),
             map: None,
             uses: self.uses.borrow().clone(),
+            copy_apart: TableSlots::new(),
         }
     }
 
@@ -405,6 +410,9 @@ impl Cluster {
     async fn learn(&self, map: Map) -> Result<(), String> {
         if map.epoch() <= self.epoch() {
             return Ok(());
+        }
+        if map.slots() > self.cores.node.map().placement().slots() {
+            return Err(format!("the map has {} slots, which is more than this node has", map.slots()));
         }
         if self.is_left_out(&map).await {
             return Err(LEFT_OUT.into());
@@ -467,6 +475,7 @@ impl Cluster {
         let (id, start, dropped) = (&self.id, &self.boot_id, &stored.dropped);
         let mut next = LocalNode { id, start, address, member, peers: &peers, dropped }.roles(&now, map);
         let unserved = set::union(&self.lapsed.borrow(), &restart::unconfirmed(self));
+        let unserved = set::union(&unserved, &self.roles.awaiting_copies());
         next.set_all(&set::common(&next.own(), &unserved), &Role::Leaving(address.clone()));
         failed_disk::restrict(self, &mut next);
         next
@@ -499,7 +508,9 @@ impl Cluster {
         let epoch = self.epoch();
         self.renew();
         let has_new_layout = self.restricted() != *self.moves.changes.restricted.borrow();
-        if self.wanted() != *self.roles.assigned() || self.new_address().is_some() || has_new_layout {
+        let has_new_roles = self.wanted() != *self.roles.assigned();
+        let has_new_links = !self.roles.copies_apart(&full_syncs::apart(self));
+        if has_new_roles || has_new_links || has_new_layout || self.new_address().is_some() {
             self.align_after_others().await?;
         }
         // Dropped slots are gone now, unless a newer map has arrived meanwhile that is not applied yet.
@@ -544,14 +555,15 @@ impl Cluster {
         let (now, next) = (self.roles.assigned(), self.wanted());
         // The cores learn of layouts together with the roles, because the old roles may split a table.
         let had_others = self.moves.changes.restricted.replace(self.restricted()) != self.restricted();
+        self.roles.copy_apart(full_syncs::apart(self));
         if next == *now {
+            self.roles.end_links(&next, &TableSlots::new()).await;
+            self.roles.resume_links();
             if had_others {
                 change.announce_again().await;
             }
             return Ok(());
         }
-        let joined = self.stored.borrow().map.as_ref().map(|map| map.joined_by(&self.id)).unwrap_or_default();
-        self.roles.copy_apart(joined);
         let terms = self.new_terms_of(&set::without(&next.own(), &now.own()));
         *self.taking.borrow_mut() = next.own();
         self.renew();

@@ -6,6 +6,7 @@ use crate::common::log_reader::differing_keys;
 use bytes::Bytes;
 use haypile_base::invariant;
 use haypile_base::limits;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
 use haypile_io::runtime::executor::release_thread;
 use haypile_io::runtime::priority::give_way;
@@ -23,6 +24,8 @@ use std::sync::Arc;
 /// A piece of a copy.
 #[derive(Clone)]
 pub enum Chunk {
+    /// Only these slots may be sent by their keys. A copy with rewinds begins with this.
+    Rewindable(TableSlots),
     /// Only these keys of the slot follow.
     Keys { slot: SlotPosition, keys: Vec<Bytes> },
     /// Entries of a slot, in order.
@@ -54,8 +57,12 @@ pub fn begin(
         let ReplicationSnapshot { reader, slots: with_data, reading, upto, .. } = snapshot;
         let _reading = reading;
         reader.with_snapshot(|view| {
+            let mut has_rewinds = rewinds.is_some();
             let mut keys = differing(&log, Lsn(upto), rewinds);
             while let Some(slot) = producer.next_slot() {
+                if std::mem::take(&mut has_rewinds) {
+                    producer.give(&Chunk::Rewindable(set::of(keys.keys().copied())));
+                }
                 let data = with_data.iter().find(|(at, _)| (at.table, at.slot) == (slot.table, slot.slot));
                 invariant!(data.is_none_or(|(at, _)| *at == slot), "the snapshot has the announced {slot:?}");
                 let here = data.map(|(_, generation)| *generation);

@@ -35,6 +35,8 @@ pub struct AttachedReplica {
     pub wants_side_messages: bool,
     /// The slots that it replicates. None means all.
     pub slots: Option<Arc<TableSlots>>,
+    /// Those that this link copies in full before it sends their records.
+    pub(crate) copied: Arc<TableSlots>,
     /// It replicates every slot that this node writes. Only then do its acknowledgements cover every write.
     pub has_all: bool,
     /// Tells the link that it may send more of the logs.

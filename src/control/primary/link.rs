@@ -22,6 +22,7 @@ use haypile_base::knobs::{self, Knob};
 use haypile_base::limits;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_commands::program::registry;
 use haypile_commands::script::Libraries;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
@@ -104,6 +105,9 @@ struct Copy {
     slots: u32,
     /// Bytes of fully copied slots since the last mark.
     unmarked_bytes: usize,
+    /// The slots that have records, and the last one that was sent by its keys.
+    with_data: TableSlots,
+    rewound: Option<SlotName>,
     /// At least one slot is copied in full, so the copy has been counted.
     counted: bool,
 }
@@ -571,9 +575,18 @@ impl ReplicaLink {
                     let takes = Duration::from_secs_f64(bytes as f64 / per_second as f64);
                     self.copy_not_before = self.copy_not_before.max(Instant::now()) + takes;
                 }
+                if copy.rewound != Some((table, slot)) {
+                    self.note_copied(&set::of([(table, slot)]));
+                }
                 self.handle(Event::CopyRows { shard, table, slot, rows });
             }
+            Some(Chunk::Rewindable(slots)) => {
+                let whole = set::without(&copy.with_data, &slots);
+                self.note_copied(&whole);
+                self.read_chunk(shard);
+            }
             Some(Chunk::Keys { slot: SlotPosition { table, slot, .. }, keys }) => {
+                copy.rewound = Some((table, slot));
                 self.handle(Event::CopyKeys { shard, table, slot, keys });
                 self.read_chunk(shard);
             }
@@ -641,11 +654,14 @@ impl ReplicaLink {
         );
         let is_full_copy = |at: &SlotPosition| at.index > 0 && !by_keys.contains(&(at.table, at.slot));
         let counted = slots.iter().any(is_full_copy);
+        self.note_copied(&set::of(slots.iter().filter(|at| is_full_copy(at)).map(|at| (at.table, at.slot))));
+        let with_data = set::of(slots.iter().filter(|at| at.index > 0).map(|at| (at.table, at.slot)));
         if counted {
             context.replicas.counts.note_copy(joined);
         }
+        let (chunks, count) = (Some(chunks), slots.len() as u32);
         let copy =
-            Copy { chunks: Some(chunks), done: 0, slots: slots.len() as u32, unmarked_bytes: 0, counted };
+            Copy { chunks, done: 0, slots: count, unmarked_bytes: 0, with_data, rewound: None, counted };
         self.copies.insert(shard, copy);
         self.handle(Event::CopyBegun { shard, slots, upto });
     }

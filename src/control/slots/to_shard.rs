@@ -220,7 +220,7 @@ impl<'m> ToShard<'m> {
                     self.cores.ask(self.ticket, self.to, Replicate::Copy { table, slot, entries });
                     under_way += 1;
                 }
-                Chunk::Keys { .. } => unreachable!("all of each slot was asked for"),
+                Chunk::Rewindable(_) | Chunk::Keys { .. } => unreachable!("all of each slot was asked for"),
                 Chunk::Done { .. } => {}
                 Chunk::Failed(why) => return Err(why),
             }

@@ -3,7 +3,8 @@
 use super::ReplicaLink;
 use crate::primary::committed::FirstBeat;
 use haypile_base::clock::steady_ms;
-use haypile_base::slot::{ShardId, set};
+use haypile_base::slot::ShardId;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::{invariant, knobs, limits};
 use haypile_replication::protocol::primary::{Lag, LogRecord, Stage};
 use haypile_storage::binlog::Lsn;
@@ -61,6 +62,14 @@ impl ReplicaLink {
         if moved {
             (attached.facts.behind, attached.facts.unacknowledged_bytes) = (records, bytes);
             self.context.replicas.note(self.ticket, self.attached.clone());
+        }
+    }
+
+    /// These slots are copied in full.
+    pub(super) fn note_copied(&mut self, slots: &TableSlots) {
+        if set::each(slots).any(|(table, slot)| !set::holds(&self.attached.copied, table, slot)) {
+            self.attached.copied = set::union(&self.attached.copied, slots).into();
+            self.noted_needs = false;
         }
     }
 
