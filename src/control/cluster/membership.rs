@@ -4,7 +4,7 @@
 //! Any failure before the new map is written leaves the old members in place.
 
 use super::hand_over::commit;
-use super::{Cluster, damage};
+use super::{Cluster, damage, health};
 use crate::primary::attached::AttachedReplica;
 use crate::slots::change::Change;
 use crate::slots::moves::ClusterControl;
@@ -41,6 +41,8 @@ const BEHIND_MAX: u64 = 10_000;
 const LAG_GOAL: Duration = Duration::from_millis(20);
 /// How long to wait for the lag to get that low. With distant nodes it never does.
 const LAG_GOAL_WAIT: Duration = Duration::from_millis(500);
+/// Shorter than `FORWARD_WAIT_MS`, after which the paused clients would get errors.
+const STALLING_HOLD_WAIT: Duration = Duration::from_secs(3);
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
@@ -286,13 +288,19 @@ fn map_of(cluster: &Cluster, epoch: u32) -> Result<Map, String> {
     map.ok_or_else(|| "the map has changed".to_owned())
 }
 
+/// How long the last records may take to reach the other nodes. With `appendfsync always` they leave only after a sync, so
+/// a primary with a slow disk could never hand over in the usual time. Its clients wait for those syncs anyway.
+fn hold_wait(cluster: &Cluster) -> Duration {
+    if health::stalls(cluster) { STALLING_HOLD_WAIT } else { limits::SLOT_HOLD_WAIT }
+}
+
 /// Waits until new records reach the other nodes quickly. It measures time, because a few records may be
 /// large.
 pub async fn await_low_lag(cluster: &Cluster, epoch: u32, changed: &ChangedGroups) -> Result<(), String> {
     let (map, began) = (map_of(cluster, epoch)?, Instant::now());
     loop {
         let sent = Instant::now();
-        let all_have = timeout(limits::SLOT_HOLD_WAIT / 2, have_everything(cluster, &map, changed)).await;
+        let all_have = timeout(hold_wait(cluster) / 2, have_everything(cluster, &map, changed)).await;
         all_have.map_err(|_| "the other copies lack too much yet")?;
         if sent.elapsed() <= LAG_GOAL || began.elapsed() >= LAG_GOAL_WAIT || are_unserved(&map, changed) {
             return Ok(());
@@ -320,7 +328,7 @@ async fn replace_members(
     let map = map_of(cluster, epoch)?;
     let stay = changed.values_mut().filter(|next| next.primary == cluster.id);
     stay.for_each(|next| next.start.clone_from(&cluster.boot_id));
-    let all_have = timeout(limits::SLOT_HOLD_WAIT, have_everything(cluster, &map, &changed)).await;
+    let all_have = timeout(hold_wait(cluster), have_everything(cluster, &map, &changed)).await;
     all_have.map_err(|_| "the last records take too long to get there".to_owned())?;
     sync_transfer_targets(cluster, &changed).await?;
     let slots = set::of(changed.keys().copied());
