@@ -10,15 +10,17 @@ use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, LogEnd};
 use haypile_engine::shard::state::AcceptedWrites;
 use haypile_frontend::admin::process;
 use haypile_storage::binlog::Lsn;
+use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const CHECK_EVERY_MS: u64 = 200;
-/// The cores and the logs are asked this often, and at every check while they are slow.
-const PROBE_EVERY_MS: u64 = 1_000;
-/// A delay from which on that is so.
+/// The cores and the logs are asked this often, and at every check after a stall. A fixed interval could always miss
+/// stalls of the same period.
+const PROBE_EVERY_MS: Range<u64> = 400..1_400;
+/// The CPU time of a core is measured once its answer is this late.
 const SLOW_MS: u64 = 100;
 const SYNC_POLL_EVERY: Duration = Duration::from_millis(25);
 /// A disk that takes longer counts again in the next probe.
@@ -32,10 +34,10 @@ pub async fn run(cluster: Rc<Cluster>) {
     loop {
         let mut due_ms = boot_ms() + CHECK_EVERY_MS;
         sleep(Duration::from_millis(CHECK_EVERY_MS)).await;
-        if due_ms >= probe_at_ms {
+        if due_ms >= probe_at_ms || cluster.stalls.borrow().total_ms() > 0 {
             let (ends, worked_ms) = ask_cores(&cluster.cores).await;
             due_ms += worked_ms + await_syncs(&cluster.cores, &ends).await;
-            probe_at_ms = if boot_ms() < due_ms + SLOW_MS { due_ms + PROBE_EVERY_MS } else { 0 };
+            probe_at_ms = due_ms + fastrand::u64(PROBE_EVERY_MS);
         }
         let now_ms = boot_ms();
         cluster.stalls.borrow_mut().note(now_ms.saturating_sub(due_ms), now_ms);
