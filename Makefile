@@ -118,9 +118,9 @@ loom:
 # The tests that take minutes each, and those that look at connections and disk reads, with epoll instead of io_uring.
 test-long: build test-tools deb-tools
 	@.ci/packages systemd
-	@HAYPILE_SIMULATED=yes $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile long --run-ignored only
 	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) -E '$(call SLOW,1)'
 	@.ci/oldest-rust $(CACHE) --all-targets
+	@HAYPILE_SIMULATED=yes $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile long --run-ignored only
 	@HAYPILE_IO_BACKEND=epoll $(call TESTING,$(OPTIMISED)) $(NEXTEST) \
 		-E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
 
