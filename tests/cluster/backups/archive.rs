@@ -20,14 +20,15 @@ pub fn now() -> String {
     humantime::format_rfc3339_millis(SystemTime::now()).to_string()
 }
 
-/// Waits until the archive has a moment after this call, and returns it.
+/// Waits until the archive has a moment of all tables after this call, and returns it.
 pub fn await_archived(place: &str) -> String {
     let (began, mut end) = (now(), String::new());
     eventually("the archive reaches the present", || {
         sleep(Duration::from_millis(200));
         let (said, is_there) = haypile(&format!("cluster backup --list {place}"));
         end = said.split_whitespace().last().unwrap().to_owned();
-        is_there && end > began
+        // Each further line names a table that the last moment lacks.
+        is_there && said.lines().count() == 1 && end > began
     });
     end
 }
@@ -66,7 +67,8 @@ fn a_flush_and_a_removed_table_are_undone_in_the_running_cluster() {
     refused(cluster.tool(&format!("restore {place} --at {before} --table orders")), "--as");
     refused(cluster.tool(&format!("restore {place} --at 2100-01-01T00:00:00Z --table 0")), "reaches to");
     await_archived(&place);
-    assert!(haypile(&format!("backup verify {place}")).0.contains("with 300 keys"));
+    let (said, _) = haypile(&format!("backup verify {place}"));
+    assert!(said.contains("with 300 keys"), "{said}");
 }
 
 #[test]
