@@ -3,6 +3,7 @@
 //! Looks for: slots that are copied in full although their copies agree; copies that are wrongly taken to agree; slots that
 //! wait for the copy of others.
 
+use super::backups::archive::now;
 use super::balance::is_balanced;
 use crate::cluster_faults::Ends;
 use haypile_tests::args;
@@ -173,6 +174,9 @@ fn longest_wait(nodes: &[std::net::SocketAddr], work: impl FnOnce()) -> Duration
                 let said = client.get_or_insert_with(|| Client::connect(address).unwrap()).call(&set);
                 said.inspect_err(|_| client = None).is_ok_and(|said| said == Value::ok())
             });
+            if began.elapsed() > Duration::from_millis(300) {
+                println!("{}: a write through {address} has taken {:.2?}", now(), began.elapsed());
+            }
             longest = longest.max(began.elapsed());
         }
         longest

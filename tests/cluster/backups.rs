@@ -4,7 +4,7 @@
 //! slot; a backup that stores everything again, or builds on what is lost; a restore that serves a part; files of others
 //! that are removed.
 
-mod archive;
+pub(super) mod archive;
 mod money;
 mod tables;
 

@@ -207,6 +207,7 @@ fn rate(writers: &Writers) -> f64 {
 #[test]
 #[ignore = "compares rates, and needs an idle machine"]
 fn writes_are_back_at_four_fifths_of_their_rate_within_fifteen_seconds() {
+    let mut failed = Vec::new();
     for consistency in ["async", "majority"] {
         for fault in ["a full disk", "stalls"] {
             let Some(disk) = SmallDisk::mount(400, 1) else { return };
@@ -229,9 +230,10 @@ fn writes_are_back_at_four_fifths_of_their_rate_within_fifteen_seconds() {
             println!(
                 "{consistency}, {fault}: {before:.0} writes a second before, {after:.0} in seconds 12 to 15"
             );
-            assert!(after >= 0.8 * before);
+            failed.extend((after < 0.8 * before).then_some((consistency, fault)));
         }
     }
+    assert_eq!(failed, []);
 }
 
 #[test]
