@@ -75,6 +75,10 @@ impl Replicator {
         let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
         let common = Common { published, stable_lsns, shared, status };
         let hub = Rc::new(Hub::new(Cores::new(node, common, split_records, config, lanes, doorbells), saves));
+        if let Some(roles) = &hub.roles {
+            // A primary that starts at the same time must not read in INFO that this node is no replica.
+            roles.show();
+        }
         loaded.wait();
         let disks = hub.cores.published.disks.clone();
         let served = runtime.block_on(serve::run(hub, bell, archive));
