@@ -173,3 +173,5 @@ pub use cluster::recall_shared_state;
 #[doc(hidden)]
 pub use cluster::state_file::other_members;
 pub use cluster::state_file::slots_without_other_copy;
+#[doc(hidden)]
+pub use slots::copied::forget_copies;

@@ -3,12 +3,13 @@
 
 use crate::common::blocking::blocking;
 use haypile_base::node_id::NodeId;
-use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
-use haypile_base::util::files::if_there;
+use haypile_base::util::files::{if_there, remove_if_there};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
@@ -61,10 +62,7 @@ impl Copied {
         if self.all.replace(all.clone()) == all {
             return;
         }
-        let line = |(primary, slots): (&NodeId, _)| {
-            format!("{} {}\n", String::from_utf8_lossy(primary), set::shown_all(slots))
-        };
-        let (path, text) = (file.clone(), all.iter().map(line).collect::<String>());
+        let (path, text) = (file.clone(), shown(&all));
         // On a full disk, a file that names too much must still go.
         let write = move || {
             atomic_file::replace(&path, text.as_bytes())
@@ -74,6 +72,25 @@ impl Copied {
             tracing::warn!(file = %file.display(), why, "after a restart, no primary can recover from this node until it has been reached");
         }
     }
+}
+
+/// Internal: must precede having these slots begin empty, in all tables. A transaction may span all slots of a primary, so
+/// one that had any of them recovers nothing from here. No server may run.
+#[doc(hidden)]
+pub fn forget_copies(data_dir: &Path, lost: &SlotSet) -> io::Result<()> {
+    let file = data_dir.join("copied");
+    // A file that is not understood names nothing, as at a start.
+    let bytes = if_there(fs::read(&file))?.unwrap_or_default();
+    let mut all = parse(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+    all.retain(|_, tables| tables.values().all(|slots| slots.is_disjoint(lost)));
+    if all.is_empty() { remove_if_there(&file) } else { atomic_file::replace(&file, shown(&all).as_bytes()) }
+}
+
+fn shown(all: &ByPrimary) -> String {
+    let line = |(primary, slots): (&NodeId, &TableSlots)| {
+        format!("{} {}\n", String::from_utf8_lossy(primary), set::shown_all(slots))
+    };
+    all.iter().map(line).collect()
 }
 
 fn remove(all: &mut ByPrimary, slots: &TableSlots) {

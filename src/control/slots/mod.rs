@@ -30,7 +30,7 @@
 //! **Key by key**, as under Codis: see `codis`.
 
 pub mod change;
-mod copied;
+pub(crate) mod copied;
 mod deadlock;
 pub mod digest;
 pub mod moves;

@@ -11,7 +11,8 @@ use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::{ShardId, SlotHash, TableId, set};
 use haypile_base::util::atomic_file;
 use haypile_base::util::denied::explained;
-use haypile_base::util::files::{if_there, remove_if_there, sync_dir};
+use haypile_base::util::files::{if_there, sync_dir};
+use haypile_control::forget_copies;
 use haypile_control::primary::{lost_slots, replica_list};
 use haypile_engine::routing::files;
 use haypile_engine::routing::placement::Placement;
@@ -236,10 +237,11 @@ pub(super) fn note_lost(
     placement: &Placement,
     shards: &BTreeSet<ShardId>,
 ) -> Result<(), String> {
+    let slots: set::SlotSet = shards.iter().flat_map(|shard| placement.slots_of(*shard)).collect();
     // A primary must not take the emptied slots for its copy.
-    remove_if_there(path.join("copied")).map_err(|error| format!("the file `copied`: {error}"))?;
+    forget_copies(path, &slots).map_err(|error| format!("the file `copied`: {error}"))?;
     replica_list::note_lost(path, shards).map_err(|error| format!("the list of replicas: {error}"))?;
-    lost_slots::add(path, &shards.iter().flat_map(|shard| placement.slots_of(*shard)).collect())?;
+    lost_slots::add(path, &slots)?;
     ship::close(path)
 }
 
