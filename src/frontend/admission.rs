@@ -13,6 +13,7 @@ use haypile_base::util::quoted;
 use haypile_commands::acl::Denied;
 use haypile_commands::acl::absent;
 use haypile_commands::command::{Group, flag};
+use haypile_replication::protocol::handshake::RECOVERS;
 
 /// How much of an unknown command's name, and of its arguments, the error quotes, bytes; as in Redis.
 const QUOTED_MAX_BYTES: usize = 128;
@@ -90,7 +91,7 @@ fn fits_restrictions(
     run: Run,
     args: &Args<'_>,
 ) -> Result<(), ClientError> {
-    if node_state.is_loading() && !table.spec_of(run, args).is_some_and(|spec| spec.has(flag::LOADING)) {
+    if node_state.is_loading() && !runs_while_loading(node_state, table, run, args) {
         return Err(ClientError::fixed("LOADING Redis is loading the dataset in memory"));
     }
     may_write(session, node_state, table, run, args)?;
@@ -203,6 +204,18 @@ pub fn may_write(
 pub(crate) fn may_use_keys(node_state: NodeState, run: Run) -> Result<(), ClientError> {
     let uses_keys = || matches!(run, Run::Keys(_)) || run.spec().has(flag::RUNS_SCRIPT);
     if node_state.is_incomplete && uses_keys() { Err(INCOMPLETE) } else { Ok(()) }
+}
+
+/// Whether a command runs although the node is loading. In sharding mode the primaries of the slots that it replicates may
+/// be loading too, and must get their records back: otherwise each would wait for the other.
+fn runs_while_loading(node_state: NodeState, table: &CommandTable, run: Run, args: &Args<'_>) -> bool {
+    let is_for_recovery = match run.spec().name {
+        "haypile-follow" => args.len() > 4 && args.is(args.len() - 1, RECOVERS),
+        "pkcluster" => args.len() > 2 && args.is(1, "info") && args.is(2, "slot"),
+        _ => false,
+    };
+    node_state.is_sharded && is_for_recovery
+        || table.spec_of(run, args).is_some_and(|spec| spec.has(flag::LOADING))
 }
 
 /// Whether a command runs although a script is busy. Beside what Redis allows, that is what nodes need of each other.

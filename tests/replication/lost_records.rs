@@ -115,6 +115,67 @@ fn a_primary_in_sharding_mode_recovers_from_a_replica_that_has_restarted_too() {
     assert_eq!(after_recovery(&primary), ["second", "second"]);
 }
 
+/// For each node of a ring: its slots, which lie on the shard with its number, and a key in them.
+const RING: [(&str, &str); 3] = [("0-299", "low"), ("400-599", "green"), ("800-1023", "red")];
+
+/// Nodes that each replicate the slots of the one before, and have lost power together. Each has lost the last write to
+/// its own slots, which only the next one has.
+fn ring_without_power(count: usize) -> Vec<Server> {
+    let options = Options::shards(3).with(&["--instance-mode", "sharding", "--binlog-segment-bytes", "1MiB"]);
+    let mut nodes: Vec<Server> = (0..count).map(|_| Server::start(options.clone())).collect();
+    for (at, &(slots, key)) in RING.iter().enumerate().take(count) {
+        let (primary, replica) = (&nodes[at], &nodes[(at + 1) % count]);
+        order(primary, &format!("ADDSLOTS {slots}"));
+        order(replica, &format!("TAKESLOTS {slots} 127.0.0.1 {}", primary.port()));
+        eventually("it knows that its copy is whole", || replica.data_dir().join("copied").exists());
+        write_to_both(primary, &[&format!("SET {key} first")]);
+    }
+    let mut on_disk = Vec::new();
+    for (at, node) in nodes.iter().enumerate() {
+        let shard = format!("shard{at}:");
+        let is_flushed = |line: &str| line.starts_with(&shard) && !line.contains("persisted_lsn=0,");
+        eventually("the first write is flushed", || node.client().info_text().lines().any(is_flushed));
+        on_disk.push(OnDisk::of(node).0.remove(at));
+        write_to_both(node, &[&format!("SET {} confirmed", RING[at].1)]);
+    }
+    nodes.iter_mut().for_each(Server::kill9);
+    for (node, (dir, before)) in nodes.iter().zip(&on_disk) {
+        put_back(dir, before);
+        // Only after a reboot does a node wait for replicas that have not started yet.
+        let list = node.data_dir().join("followers");
+        let text = fs::read_to_string(&list).unwrap();
+        assert!(text.contains("boot = \""), "{text}");
+        fs::write(list, text.replace("boot = \"", "boot = \"before ")).unwrap();
+    }
+    nodes
+}
+
+fn assert_ring_recovers(nodes: &mut [Server]) {
+    nodes.iter_mut().for_each(Server::begin_restart);
+    eventually("all serve", || nodes.iter().all(Server::answers));
+    for (at, &(_, key)) in RING.iter().enumerate().take(nodes.len()) {
+        let (primary, replica, get) = (&nodes[at], &nodes[(at + 1) % nodes.len()], format!("GET {key}"));
+        assert_eq!(primary.client().ask(&get), Value::bulk("confirmed"), "{key}");
+        write_to_both(primary, &[&format!("SET {key} since")]);
+        eventually("it follows again", || replica.client().ask(&get) == Value::bulk("since"));
+    }
+}
+
+#[test]
+fn nodes_that_replicate_from_each_other_recover_together() {
+    for count in [2, 3] {
+        assert_ring_recovers(&mut ring_without_power(count));
+    }
+}
+
+#[test]
+fn nodes_recover_together_although_one_sets_a_shard_aside() {
+    let mut nodes = ring_without_power(2);
+    fs::remove_file(nodes[0].data_dir().join("shard-000/db/CURRENT")).unwrap();
+    assert_ring_recovers(&mut nodes);
+    assert!(nodes[0].data_dir().join("shard-000/set-aside-1").exists());
+}
+
 /// The replica still follows other slots, so its INFO does not tell that it was promoted.
 #[test]
 fn a_primary_in_sharding_mode_takes_nothing_of_another_history_after_a_clean_stop() {

@@ -12,7 +12,7 @@ use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_io::peer::{PeerNode, is_own_address};
 use haypile_replication::protocol::PROTOCOL;
-use haypile_replication::protocol::handshake::{CaptureMode, Subscriber as Greeting};
+use haypile_replication::protocol::handshake::{CaptureMode, RECOVERS, Subscriber as Greeting};
 use haypile_replication::protocol::wire::{Identity, Message, SlotCounts, Subscribe};
 use std::io;
 use std::sync::Arc;
@@ -98,7 +98,8 @@ impl Asker {
     async fn ask_primary(&self, primary: &Peer) -> io::Result<TableSlots> {
         let mut node = PeerNode::connect(&self.config, &primary.host, primary.port).await?;
         let info = node.ask(&["INFO", "replication"]).await?.map_err(io::Error::other)?;
-        let (_, missing) = self.subscribe(node).await?;
+        // A primary that is loading does not know yet what it has, so it is asked again later.
+        let (_, missing) = self.subscribe(node, false).await?;
         Ok(whole(&self.set_aside, &missing, &incomplete(&info)?))
     }
 
@@ -114,7 +115,7 @@ impl Asker {
             return Ok(None);
         }
         let followed = self.followed_from_here(&mut node).await?;
-        let (mut positions, missing) = self.subscribe(node).await?;
+        let (mut positions, missing) = self.subscribe(node, true).await?;
         let incomplete = incomplete(&info)?;
         let copied = whole(&followed, &missing, &incomplete);
         // No record is left here by which another history could be told from this node's.
@@ -147,10 +148,20 @@ impl Asker {
     }
 
     /// Returns the positions, and the slots that the node does not offer. A replica in sharding mode offers none that it
-    /// may not have copied yet.
-    async fn subscribe(&self, mut node: PeerNode) -> io::Result<(Vec<SlotPosition>, TableSlots)> {
+    /// may not have copied yet. `recovers`: it is asked as a replica, which it can answer while it is loading itself.
+    async fn subscribe(
+        &self,
+        mut node: PeerNode,
+        recovers: bool,
+    ) -> io::Result<(Vec<SlotPosition>, TableSlots)> {
         let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();
-        let greeted = node.ask(&["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &greeting]).await?;
+        let protocol = PROTOCOL.to_string();
+        let words = ["HAYPILE-FOLLOW", protocol.as_str(), greeting.as_str(), "", RECOVERS];
+        // Older releases refuse option words, so the first attempt has none.
+        let mut greeted = node.ask(&words[..3]).await?;
+        if recovers && greeted.as_ref().is_err_and(|why| why.starts_with("LOADING")) {
+            greeted = node.ask(&words).await?;
+        }
         greeted.map_err(io::Error::other)?;
         let (stream, first) = node.into_parts();
         let mut wire = Wire::new(stream, &first);

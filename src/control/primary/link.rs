@@ -191,7 +191,8 @@ impl ReplicaLink {
             placed: context.cores.placements.count(),
             failed: context.cores.published.disks.failed_shards(),
             heard: false,
-            is_listed: is_capture,
+            // A node that is loading serves only primaries that recover their own slots, and so have nothing of its.
+            is_listed: is_capture || context.cores.published.is_loading(),
             only_there: BTreeSet::new(),
             noted_slots: false,
             noted_needs: false,

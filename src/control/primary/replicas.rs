@@ -492,8 +492,10 @@ impl Replicas {
     }
 
     /// Takes replicas that have left off the list. After a disk has failed they stay, since only they may have its keys.
+    /// They also stay while the node is loading: none is attached then, and the next start may have to ask them again.
     fn tidy_list(self: &Rc<Self>) {
         if self.cores.published.disks.failed_count() > 0
+            || self.cores.published.is_loading()
             || !self.listed.may_tidy(|shard, end| self.cores.stable_lsns.upto(shard) >= end)
         {
             return;

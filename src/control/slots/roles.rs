@@ -82,9 +82,10 @@ impl Roles {
     /// The slots that other nodes may replicate from this one. A slot that is still being copied here is left
     /// out: its position is not known yet, so whatever a replica has of it would count as diverged. So is a
     /// slot that is being handed to another node, which may have records that this node lost in a power
-    /// failure.
+    /// failure. So are its own slots while it recovers their records.
     pub fn offered(&self, to: Option<NodeId>) -> TableSlots {
-        let mut offered = self.assigned().own();
+        let mut offered =
+            if self.cores.published.is_loading() { TableSlots::new() } else { self.assigned().own() };
         for leaving in self.assigned().leaving().values() {
             offered = set::union(&offered, &set::common(leaving, &self.awaiting_copies.borrow()));
         }

@@ -7,6 +7,11 @@
 use haypile_base::resp::number;
 use haypile_commands::types::dump::Reader;
 
+/// Internal: the last option word of a primary that asks for records which it has lost. In sharding mode it is admitted
+/// also by a node that is loading.
+#[doc(hidden)]
+pub const RECOVERS: &str = "recovers";
+
 /// What subscribes to a primary's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subscriber {
