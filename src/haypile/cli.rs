@@ -5,7 +5,9 @@ mod pages;
 
 use crate::failure::{after_output, failed_with};
 use crate::server;
-use crate::tools::{backup, capture, check, forget_disk, migrate, salvage, scrub, top, tune};
+use crate::tools::{
+    backup, capture, check, forget_disk, forget_replicas, migrate, salvage, scrub, top, tune,
+};
 use clap::{Command, CommandFactory};
 use haypile_base::config;
 use std::ffi::OsString;
@@ -21,7 +23,7 @@ struct Subcommand {
     run: fn(&mut dyn Iterator<Item = OsString>) -> ExitCode,
 }
 
-const SUBCOMMANDS: [Subcommand; 16] = [
+const SUBCOMMANDS: [Subcommand; 17] = [
     Subcommand {
         name: "server",
         what: "serve; also what runs when nothing is named",
@@ -87,6 +89,12 @@ const SUBCOMMANDS: [Subcommand; 16] = [
         what: "let a node start without a disk that is lost for good",
         options: forget_disk::Options::command,
         run: |args| forget_disk::main(args),
+    },
+    Subcommand {
+        name: "forget-replicas",
+        what: "let a primary start without what only its replicas have",
+        options: forget_replicas::Options::command,
+        run: |args| forget_replicas::main(args),
     },
     Subcommand {
         name: "binlog",

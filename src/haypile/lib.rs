@@ -38,6 +38,7 @@
 //! | `tools::backup` | `haypile backup` and `haypile restore` | how a node makes a backup |
 //! | `tools::scrub` | `haypile scrub`: starts scrubs, and reports their results | how a server runs |
 //! | `tools::forget_disk` | `haypile forget-disk`: gives up a disk that is lost | how a server runs |
+//! | `tools::forget_replicas` | `haypile forget-replicas`: gives up what only replicas have | how a server runs |
 //! | `tools::tune` | `haypile tune`: checks the settings of the host | how a server runs |
 //! | `tools::top` | `haypile top`: shows a running server | the server's internals |
 //! | `cluster_backup` | `haypile cluster backup` and `restore`, a cluster's archive and schedule | the files of a node |

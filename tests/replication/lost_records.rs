@@ -237,8 +237,8 @@ fn a_crash_during_the_recovery_loses_nothing_that_the_replica_has_confirmed() {
     assert_same(&replica, &primary);
 }
 
-#[test]
-fn a_primary_on_an_older_copy_of_its_stopped_directory_gets_the_newer_writes_back() {
+/// A stopped primary whose directory is an older copy, and its replica, which has the newer writes.
+fn on_an_older_copy() -> (Server, Server) {
     let (mut primary, replica) = nodes("MSET {low} first {red} first");
     primary.terminate();
     let older = primary.data_dir().with_file_name("older");
@@ -249,6 +249,21 @@ fn a_primary_on_an_older_copy_of_its_stopped_directory_gets_the_newer_writes_bac
     primary.terminate();
     fs::remove_dir_all(primary.data_dir()).unwrap();
     fs::rename(older, primary.data_dir()).unwrap();
+    (primary, replica)
+}
+
+#[test]
+fn a_primary_that_has_forgotten_its_replicas_stays_with_an_older_copy() {
+    let (mut primary, replica) = on_an_older_copy();
+    succeeds(Command::new(haypile_binary()).args(["forget-replicas", "--yes"]).arg(primary.data_dir()));
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["first", "first"]);
+    assert_same(&replica, &primary);
+}
+
+#[test]
+fn a_primary_on_an_older_copy_of_its_stopped_directory_gets_the_newer_writes_back() {
+    let (mut primary, replica) = on_an_older_copy();
     // A tool takes the directory as it is.
     let file = primary.data_dir().with_file_name("export.rdb");
     succeeds(

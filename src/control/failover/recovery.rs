@@ -138,7 +138,7 @@ impl Recovery<'_> {
             if why != reported {
                 tracing::error!(
                     why,
-                    "clients get LOADING until a replica has sent the shards that were set aside. To go on without their keys, stop this node and delete its file `followers`"
+                    "clients get LOADING until a replica has sent the shards that were set aside. To go on without their keys, stop this node and run `haypile forget-replicas` on its data directory"
                 );
                 reported = why;
             }

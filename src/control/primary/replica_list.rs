@@ -8,7 +8,7 @@ use crate::common::blocking::blocking;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::atomic_file;
-use haypile_base::util::files::{if_there, remove_if_there};
+use haypile_base::util::files::{if_there, remove_if_there, sync_dir};
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use serde::{Deserialize, Serialize};
@@ -132,6 +132,13 @@ pub fn remove(data_dir: &Path) {
     if let Err(error) = remove_if_there(path(data_dir)) {
         tracing::warn!(%error, "the list of replicas stays: the next start asks them in vain");
     }
+}
+
+/// Internal: has the next start ask no replica, also not for shards that were set aside. No server may run.
+#[doc(hidden)]
+pub fn forget(data_dir: &Path) -> io::Result<()> {
+    remove_if_there(path(data_dir))?;
+    sync_dir(data_dir)
 }
 
 fn path(data_dir: &Path) -> PathBuf {

@@ -155,6 +155,13 @@ impl DataDir {
         Ok((shards, slots))
     }
 
+    /// Has the next start ask no replica for what this directory lacks. Fails while a server uses it.
+    pub(crate) fn forget_replicas(path: &Path) -> Result<(), Fault> {
+        existing_identity(path)?;
+        let _lock = lock(path)?;
+        replica_list::forget(path).map_err(|why| at(path, "forgetting its replicas", &why))
+    }
+
     pub fn shard(&self, shard: u16) -> PathBuf {
         self.disks.shard_dir(ShardId(shard))
     }

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod capture;
 pub mod check;
 pub mod forget_disk;
+pub(crate) mod forget_replicas;
 pub mod migrate;
 mod operator;
 pub(crate) mod salvage;

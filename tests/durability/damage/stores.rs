@@ -3,12 +3,13 @@
 //! Looks for: a node that stays down although others have its data; a shard that begins empty although nobody has.
 
 use haypile_tests::filling::{existing, fill};
-use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{assert_same, caught_up, eventually, info, pk, replicate, take_writes};
 use haypile_tests::simulator::in_simulated_time;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 const KEYS: usize = 2_000;
 const HARMS: [&str; 5] =
@@ -216,6 +217,27 @@ fn in_sharding_mode_a_replica_that_has_restarted_is_still_a_copy() {
     replica.restart();
     node.restart();
     assert!(has(&node, "red", "first") && has(&replica, "red", "first"));
+}
+
+#[test]
+fn a_primary_that_has_forgotten_its_replicas_waits_for_the_shard_no_more() {
+    let (mut node, mut replica) = with_replica();
+    [&mut node, &mut replica].into_iter().for_each(Server::terminate);
+    replica.restart();
+    assert_eq!(replica.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    harm(&node, HARMS[0]);
+    node.begin_restart();
+    eventually("it asks", || node.log_tail().contains("recovering them from a replica"));
+    replica.kill9();
+    eventually("it says what to do", || node.log_tail().contains("haypile forget-replicas"));
+    let mut forget = Command::new(haypile_binary());
+    forget.args(["forget-replicas", "--yes"]).arg(node.data_dir());
+    assert!(!forget.output().unwrap().status.success(), "the node still runs");
+    node.kill9();
+    assert!(forget.output().unwrap().status.success());
+    node.restart();
+    assert!(has(&node, "{low}", "key"));
+    assert_eq!(node.client().ask("SET {red} since"), Value::ok());
 }
 
 #[test]
