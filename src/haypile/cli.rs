@@ -162,7 +162,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 fn help() -> ExitCode {
     let mut text = String::from("Usage: haypile [SUBCOMMAND] [OPTIONS]\n\n");
     for Subcommand { name, what, .. } in SUBCOMMANDS {
-        text.push_str(&format!("  {name:<11} {what}\n"));
+        text.push_str(&format!("  {name:<15} {what}\n"));
     }
     text.push_str(
         "\n`haypile SUBCOMMAND --help` tells its options. Without a subcommand they are those of `server`.\n",
