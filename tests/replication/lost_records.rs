@@ -123,20 +123,22 @@ const RING: [(&str, &str); 3] = [("0-299", "low"), ("400-599", "green"), ("800-1
 fn ring_without_power(count: usize) -> Vec<Server> {
     let options = Options::shards(3).with(&["--instance-mode", "sharding", "--binlog-segment-bytes", "1MiB"]);
     let mut nodes: Vec<Server> = (0..count).map(|_| Server::start(options.clone())).collect();
-    for (at, &(slots, key)) in RING.iter().enumerate().take(count) {
+    for (node, (slots, _)) in nodes.iter().zip(RING) {
+        order(node, &format!("ADDSLOTS {slots}"));
+    }
+    for (at, &(slots, _)) in RING.iter().enumerate().take(count) {
         let (primary, replica) = (&nodes[at], &nodes[(at + 1) % count]);
-        order(primary, &format!("ADDSLOTS {slots}"));
         order(replica, &format!("TAKESLOTS {slots} 127.0.0.1 {}", primary.port()));
         eventually("it knows that its copy is whole", || replica.data_dir().join("copied").exists());
-        write_to_both(primary, &[&format!("SET {key} first")]);
     }
     let mut on_disk = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
-        let shard = format!("shard{at}:");
+        let (shard, key) = (format!("shard{at}:"), RING[at].1);
+        write_to_both(node, &[&format!("SET {key} first")]);
         let is_flushed = |line: &str| line.starts_with(&shard) && !line.contains("persisted_lsn=0,");
         eventually("the first write is flushed", || node.client().info_text().lines().any(is_flushed));
         on_disk.push(OnDisk::of(node).0.remove(at));
-        write_to_both(node, &[&format!("SET {} confirmed", RING[at].1)]);
+        write_to_both(node, &[&format!("SET {key} confirmed")]);
     }
     nodes.iter_mut().for_each(Server::kill9);
     for (node, (dir, before)) in nodes.iter().zip(&on_disk) {
