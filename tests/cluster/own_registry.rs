@@ -129,6 +129,31 @@ fn one_of_three_can_go_on_alone() {
 }
 
 #[test]
+fn voters_that_keep_their_files_follow_a_rescued_one() {
+    let mut nodes = prepare(3, &[]);
+    nodes.iter_mut().for_each(Server::restart);
+    take_writes(&nodes);
+    eventually("all vote", || nodes.iter().all(has_joined));
+    nodes[0].kill9();
+    // The others go on, so they have a leader, and entries that the first one lacks.
+    take_writes(&nodes[1..]);
+    let mut rescue = Command::new(haypile_binary());
+    let output = rescue.args(["cluster", "rescue-registry", "--yes"]).arg(nodes[0].data_dir()).output();
+    assert!(output.expect("it runs").status.success());
+    nodes[0].restart();
+    // The indexes after a rescue begin with these digits.
+    let rescued = format!("\"index\":{}", (1_u64 << 44) / 100_000);
+    let follows = |node: &Server| {
+        let file = fs::read_to_string(node.data_dir().join("registry")).unwrap_or_default();
+        file.contains(&rescued) && has_joined(node)
+    };
+    eventually("all vote in the rescued registry", || nodes.iter().all(follows));
+    take_writes(&nodes);
+    nodes[0].kill9();
+    take_writes(&nodes[1..]);
+}
+
+#[test]
 fn what_cannot_work_is_said() {
     let mut nodes = [Server::prepare(Options::shards(1)), Server::prepare(Options::shards(1))];
     let [first, second] = [0, 1].map(|at| nodes[at].address().to_string());

@@ -73,8 +73,8 @@ struct Rescue {
 
 impl Rescue {
     const WARNING: &str = "\
-The other voters must never run again with the file `registry` that they have: they could go on with it among
-themselves. Stop those that still run, and delete that file. What only they knew of the cluster is lost.";
+Do this on one node only, and start it before the other voters: until they reach it, they could go on among
+themselves. Then they follow it, and what only they knew of the cluster is lost.";
 
     fn run(&self) -> Result<ExitCode, String> {
         let data = DataDir::existing(&self.dir).map_err(|fault| fault.to_string())?;

@@ -14,6 +14,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The interval for a node that the URL does not name.
 const UNNAMED_CHECK_EVERY: Duration = Duration::from_secs(10);
 
+const SUPERSEDED: &str = "the registry has been rescued on another node, which this one will follow. Only if that one is \
+                          lost for good, stop this one, and run `haypile cluster rescue-registry` with its data directory";
+
 impl Member {
     /// Runs until the process ends.
     pub async fn take_part(&self) {
@@ -34,6 +37,7 @@ impl Member {
                 (_, Some(leader)) if leader == self.id => {
                     self.lead().await.map_err(|why| format!("the registry's voters do not change yet: {why}"))
                 }
+                _ if self.is_superseded() && self.votes() => Err(SUPERSEDED.to_owned()),
                 (_, Some(_)) if self.votes() => Ok(()),
                 _ if !follows_url || Instant::now() < rests_until => Ok(()),
                 _ => self

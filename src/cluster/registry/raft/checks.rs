@@ -1,7 +1,7 @@
 //! Checks the Raft messages of other members before `openraft` gets them. It trusts its peers, and panics on some of
 //! the messages that no correct one sends.
 
-use super::{Id, RegistryRequest, Types};
+use super::{Id, RegistryRequest, Types, generation};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{BasicNode, EntryPayload, LogId, Membership, Vote};
 
@@ -26,7 +26,15 @@ pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Re
     if !is_sound || !vote_fits(vote) || vote.leader_id.node_id == own || ids.iter().any(is_huge) {
         return Err("no member of the registry sends such a request");
     }
-    // A leader may lack committed entries after `rescue-registry`. Its commit index would move this one backwards.
+    let furthest = match ask {
+        RegistryRequest::Vote(_, request) => request.last_log_id,
+        _ => ids.iter().copied().max_by_key(|id| id.index),
+    };
+    if generation::is_superseded(furthest, vote) {
+        return Err("the registry has been rescued, and the sender's log is from before that");
+    }
+    // A leader lacks committed entries if most voters have gone back in time. Its commit index would move this one
+    // backwards.
     if applied.is_some_and(|applied| ids.iter().any(|id| *id > applied && id.index <= applied.index)) {
         return Err("it has applied entries of the registry that the leader's log lacks");
     }
@@ -103,6 +111,17 @@ mod tests {
         let members = serde_json::from_str(r#"{"configs":[[1]],"nodes":{}}"#).expect("it is JSON");
         no_address.entries[0].payload = EntryPayload::Membership(members);
         assert!(!fits(no_address));
+    }
+
+    #[test]
+    fn a_log_from_before_a_rescue_is_not_elected_after_it() {
+        let (vote, first) = generation::next(LEADER, Some(at(2, 5)), &Vote::new(2, LEADER));
+        let fits = |ask| request(&ask, OWN, Some(at(3, 90))).is_ok();
+        let stands = |last| RegistryRequest::Vote(OWN, openraft::raft::VoteRequest::new(vote, Some(last)));
+        assert!(fits(stands(first)) && !fits(stands(at(3, 90))));
+        let leads =
+            |last| RegistryRequest::Append(OWN, AppendEntriesRequest { vote, ..append(last, &[], last) });
+        assert!(fits(leads(first)) && !fits(leads(at(3, 90))));
     }
 
     #[test]

@@ -123,7 +123,12 @@ impl Member {
 
     /// Raft does not tell a member that it was removed, so it would stand for election for ever.
     pub fn allow_elections(&self) {
-        self.raft.runtime_config().elect(self.votes() && *locked(&self.candidates) == Candidates::Any);
+        let may_win = self.votes() && !self.is_superseded();
+        self.raft.runtime_config().elect(may_win && *locked(&self.candidates) == Candidates::Any);
+    }
+
+    pub fn is_superseded(&self) -> bool {
+        self.store.is_superseded()
     }
 
     /// Whether this node leads, and has lately heard from a quorum.

@@ -5,6 +5,7 @@
 mod bootstrap;
 mod changes;
 mod checks;
+mod generation;
 mod invitations;
 mod links;
 mod log_file;

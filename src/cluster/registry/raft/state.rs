@@ -86,7 +86,7 @@ impl Applied {
     fn check(&self, index: u64) {
         let State { content, leases } = &self.state;
         content.check(|lease| leases.contains_key(lease));
-        // Only `rescue-registry` may give an index to a second entry.
+        // No index is given to a second entry, unless most voters have gone back in time.
         if let Some(registry) = content.identity().filter(|_| index.is_multiple_of(COMPARE_EVERY)) {
             let text = serde_json::to_vec(&(self.last, &self.membership, &self.state));
             agreed!(

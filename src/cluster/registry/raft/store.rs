@@ -5,7 +5,7 @@
 
 use super::log_file::{LogFile, capacity};
 use super::state::{Applied, State};
-use super::{Id, Types};
+use super::{Id, Types, generation};
 use haypile_base::knobs;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::if_there;
@@ -194,7 +194,8 @@ fn read(text: &[u8]) -> Result<(LogContent, usize), Unreadable> {
     Ok((content, at))
 }
 
-/// Rewrites the file so that this node is the only member of the registry. The file must not be in use.
+/// Rewrites the file so that this node is the only member of the registry, in a new generation. The file must not be in
+/// use.
 ///
 /// # Errors
 /// The reason. The file is then unchanged.
@@ -210,6 +211,8 @@ pub fn keep_alone(path: &Path) -> Result<(), String> {
     let own = all.membership.membership().get_node(&content.id).cloned();
     let own = own.ok_or("this node has not kept the registry")?;
     let members = Membership::new(vec![BTreeSet::from([content.id])], BTreeMap::from([(content.id, own)]));
+    let (vote, last) = generation::next(content.id, all.last, &content.vote.unwrap_or_default());
+    (content.vote, all.last) = (Some(vote), Some(last));
     all.membership = StoredMembership::new(all.last, members);
     atomic_file::replace(path, &content.compacted(&all)).map_err(failed)
 }
@@ -313,6 +316,12 @@ impl Store {
 
     pub fn last_log(&self) -> Option<LogId<Id>> {
         locked(&self.content).last()
+    }
+
+    /// Whether this member has heard of a rescued registry, and has not got its snapshot yet.
+    pub fn is_superseded(&self) -> bool {
+        let content = locked(&self.content);
+        generation::is_superseded(content.last(), &content.vote.unwrap_or_default())
     }
 
     fn put_then(&self, record: Record, done: impl FnOnce() + Send + 'static) {
@@ -563,6 +572,27 @@ mod tests {
             assert_eq!(found["epoch"].value, b"1", "{name}");
             assert_eq!(found.keys().filter(|key| key.starts_with("nodes/")).count(), 3, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_rescued_log_supersedes_the_others() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [path, other] = ["rescued", "other"].map(|name| dir.path().join(name));
+        for copy in [&path, &other] {
+            fs::copy("../../tests/fixtures/registry-v1/log", copy).expect("it is there");
+        }
+        keep_alone(&path).expect("it is a member");
+        let mut rescued = Store::open(&path).expect("it is intact");
+        assert_eq!(rescued.applied().state.content.found()["epoch"].value, b"1");
+        let mut stale = Store::open(&other).expect("it is intact");
+        assert!(!rescued.is_superseded() && !stale.is_superseded());
+        let vote = rescued.read_vote().await.expect("it is read").expect("it has voted");
+        stale.save_vote(&vote).await.expect("it is kept");
+        assert!(Store::open(&other).expect("it is intact").is_superseded());
+        // The first rescued node may be lost before any other has its snapshot.
+        keep_alone(&other).expect("it is a member");
+        let again = Store::open(&other).expect("it is intact");
+        assert_eq!([rescued, again].map(|store| generation::of_log(store.last_log())), [1, 2]);
     }
 
     #[tokio::test]
