@@ -8,6 +8,10 @@ use openraft::{BasicNode, EntryPayload, LogId, Membership, Vote};
 /// Terms and indexes are counted on from those of other members, so they must leave room for that.
 const NUMBERS_END: u64 = 1 << 62;
 
+pub const AHEAD: &str = "this node has applied entries of the registry that the leader's log lacks, as most voters have gone \
+                         back in time: stop this node, run `haypile cluster rescue-registry` with its data directory, and \
+                         start it";
+
 /// `own` is this member's id, and `applied` the last entry that it has applied.
 pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Result<(), &'static str> {
     let (vote, ids, is_sound): (&Vote<Id>, Vec<LogId<Id>>, bool) = match ask {
@@ -36,7 +40,7 @@ pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Re
     // A leader lacks committed entries if most voters have gone back in time. Its commit index would move this one
     // backwards.
     if applied.is_some_and(|applied| ids.iter().any(|id| *id > applied && id.index <= applied.index)) {
-        return Err("it has applied entries of the registry that the leader's log lacks");
+        return Err(AHEAD);
     }
     Ok(())
 }

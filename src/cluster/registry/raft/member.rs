@@ -6,7 +6,8 @@ use super::restart::{self, Candidates};
 use super::state::Change;
 use super::store::Store;
 use super::{
-    ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks, invitations,
+    ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks, generation,
+    invitations,
 };
 use crate::registry::voters::{VOTERS, VoterChange, Voters};
 use haypile_base::invariant;
@@ -58,6 +59,8 @@ pub struct Member {
     pub steps_down: AtomicBool,
     pub trouble: Mutex<Option<String>>,
     candidates: Mutex<Candidates>,
+    /// The last applied entry at the time when a leader was found to lack it.
+    ahead_at: Mutex<Option<LogId<Id>>>,
 }
 
 impl Member {
@@ -110,9 +113,22 @@ impl Member {
         let network = Network(links.clone());
         let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
-        let (heard, changing, wanted, steps_down, trouble) = Default::default();
+        let (heard, changing, wanted, steps_down, trouble, ahead_at) = Default::default();
         let candidates = Mutex::new(Candidates::Nobody);
-        Ok(Member { url, links, id, raft, store, heard, changing, wanted, steps_down, trouble, candidates })
+        Ok(Member {
+            url,
+            links,
+            id,
+            raft,
+            store,
+            heard,
+            changing,
+            wanted,
+            steps_down,
+            trouble,
+            candidates,
+            ahead_at,
+        })
     }
 
     async fn confirm_log(&self) {
@@ -172,7 +188,14 @@ impl Member {
             "a second cluster of this name runs at {strangers}: stop those nodes, or take them out of `cluster`"
         );
         let trouble = locked(&self.trouble).clone();
-        trouble.into_iter().chain((!strangers.is_empty()).then_some(second)).collect()
+        let ahead = self.is_ahead().then(|| checks::AHEAD.to_owned());
+        trouble.into_iter().chain(ahead).chain((!strangers.is_empty()).then_some(second)).collect()
+    }
+
+    /// Whether a leader has lacked an applied entry, and none has continued this log since.
+    fn is_ahead(&self) -> bool {
+        let applied = self.store.applied().last;
+        applied.is_some() && *locked(&self.ahead_at) == applied
     }
 
     fn check(&self, ask: &RegistryRequest) -> Result<(), String> {
@@ -193,7 +216,20 @@ impl Member {
         {
             return Err("it has restarted, and another voter may have a longer log".into());
         }
-        Ok(checks::request(ask, self.id, self.store.applied().last)?)
+        let applied = self.store.applied().last;
+        let checked = checks::request(ask, self.id, applied);
+        if checked == Err(checks::AHEAD) && !self.is_ahead() {
+            *locked(&self.ahead_at) = applied;
+            tracing::error!(why = checks::AHEAD, "this node refuses the registry's leader");
+        }
+        // Once that leader's log has grown past this one, its snapshot no longer shows what it lacks.
+        if let RegistryRequest::Install(_, _, meta, _) = ask
+            && self.is_ahead()
+            && generation::of_log(meta.last_log_id) <= generation::of_log(applied)
+        {
+            return Err(checks::AHEAD.into());
+        }
+        Ok(checked?)
     }
 
     pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {
@@ -364,10 +400,8 @@ where
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_new_lease_does_not_count_as_one_of_an_earlier_leader() {
-        let dir = tempfile::tempdir().expect("there is a temporary directory");
-        let store = Store::open(&dir.path().join("registry")).expect("it is new");
+    async fn lone_leader(dir: &Path) -> Member {
+        let store = Store::open(&dir.join("registry")).expect("it is new");
         let url = RegistryUrl {
             cluster: "shop".into(),
             servers: Vec::new(),
@@ -379,6 +413,33 @@ mod tests {
         member.raft.initialize(members).await.expect("it is new");
         let wait = member.raft.wait(Some(Duration::from_secs(30)));
         wait.current_leader(member.id, "it is alone").await.expect("it elects itself");
+        member
+    }
+
+    #[tokio::test]
+    async fn applied_entries_that_a_leader_lacks_give_way_only_to_a_rescue() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let member = lone_leader(dir.path()).await;
+        member.write(Change::Lease("kept".into(), 60)).await.expect("it is the leader");
+        let other = member.id ^ 1;
+        let install = |vote, last| {
+            let meta = openraft::SnapshotMeta { last_log_id: Some(last), ..Default::default() };
+            member.check(&RegistryRequest::Install(member.id, vote, meta, Default::default()))
+        };
+        let (vote, at) =
+            (openraft::Vote::new_committed(90, other), |index| openraft::testing::log_id(90, other, index));
+        assert!(install(vote, at(5_000)).is_ok() && member.troubles().is_empty());
+        assert!(install(vote, at(1)).is_err());
+        assert!(member.troubles().concat().contains("haypile cluster rescue-registry"));
+        assert!(install(vote, at(5_000)).is_err(), "the leader's log has only grown");
+        let (rescued, first) = generation::next(other, Some(at(1)), &vote);
+        assert!(install(rescued, first).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_new_lease_does_not_count_as_one_of_an_earlier_leader() {
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let member = lone_leader(dir.path()).await;
         // Both are shorter than `SILENCE`. The first is written as if another leader had granted it.
         member.write(Change::Lease("earlier".into(), 1)).await.expect("it is the leader");
         let lease = RegistryRequest::Change(Change::Lease("new".into(), 1));
