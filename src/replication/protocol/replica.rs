@@ -177,6 +177,8 @@ pub struct Replica {
     holds_marks: bool,
     /// Shard batches that are held back until the rest of their group has arrived. None: no group is open.
     together: Option<Vec<(ShardId, ShardBatch)>>,
+    /// About how much memory the open group takes.
+    together_bytes: usize,
     /// By local shard, the streams to which unanswered Copy, Adopt and Rewind actions belong.
     copying: Vec<VecDeque<ShardId>>,
     adopting: Vec<VecDeque<ShardId>>,
@@ -217,6 +219,7 @@ impl Replica {
             whole_at: None,
             holds_marks: false,
             together: None,
+            together_bytes: 0,
             copying: vec![VecDeque::new(); shards],
             adopting: vec![VecDeque::new(); shards],
             rewinding: vec![VecDeque::new(); shards],

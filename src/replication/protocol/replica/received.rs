@@ -9,7 +9,9 @@ use crate::protocol::position::{Position, SlotName};
 use crate::protocol::split::{self, SplitError};
 use crate::protocol::wire::{INCOMPLETE, Message, Record};
 use haypile_base::invariant;
-use haypile_base::limits::{REPLICA_MARKS_MAX, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS};
+use haypile_base::limits::{
+    REPLICA_MARKS_MAX, REPLICA_MESSAGE_MAX_BYTES, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS,
+};
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
@@ -17,6 +19,10 @@ use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{BodyReader, Operation};
 use std::collections::BTreeMap;
+
+/// The most memory for records that belong together: the largest record, and as much again. A healthy primary can exceed
+/// any bound, since a group includes all that its logs have between the pieces of a transaction.
+const TOGETHER_MAX_BYTES: usize = 2 * REPLICA_MESSAGE_MAX_BYTES;
 
 impl Replica {
     pub(super) fn received(&mut self, message: Message, actions: &mut Vec<Action>) -> Result<(), String> {
@@ -126,7 +132,7 @@ impl Replica {
 
     fn record(&mut self, mut record: Record, actions: &mut Vec<Action>) -> Result<(), String> {
         self.check_slots(record.touches.iter().map(|touch| (touch.table, touch.slot)))?;
-        let (stream, lsn) = (record.stream, record.lsn);
+        let (stream, lsn, parts) = (record.stream, record.lsn, record.parts.len());
         self.stream(stream)?.pass(lsn)?;
         for (participant, at) in std::mem::take(&mut record.parts) {
             if participant <= stream {
@@ -169,18 +175,36 @@ impl Replica {
         for (shard, batch) in split.portions {
             self.stream(stream)?.send(shard, lsn);
             match &mut self.together {
-                Some(together) => together.push((shard, batch)),
+                Some(together) => {
+                    self.together_bytes += held_bytes(&batch);
+                    together.push((shard, batch));
+                }
                 None => actions.push(Action::Apply { shard, portion: batch }),
             }
         }
-        Ok(())
+        self.bound_together(parts)
+    }
+
+    /// Gives up a group that has become too large. Its slots are copied instead, as for a record that is too long, so the
+    /// next connection gets further. `parts`: how many participant records the last record has included.
+    fn bound_together(&mut self, parts: usize) -> Result<(), String> {
+        let Some(together) = &self.together else { return Ok(()) };
+        // Their streams remember them until the group is applied.
+        self.together_bytes += parts * size_of::<(Lsn, ShardId, Lsn)>();
+        if self.together_bytes <= TOGETHER_MAX_BYTES {
+            return Ok(());
+        }
+        let touches = together.iter().flat_map(|(_, batch)| batch.touches.iter());
+        self.lost.extend(touches.map(|touch| (touch.table, touch.slot)));
+        self.together = None;
+        Err("slots must be copied: their records belong together, and are too large to be held back".into())
     }
 
     /// Begins or ends a group of multi-shard transactions that the primary sends in pieces. The replica
     /// applies them only when the group is complete, so nothing of them is visible if the link ends earlier.
     fn receive_together(&mut self, begin: bool, actions: &mut Vec<Action>) -> Result<(), String> {
         match self.together.take() {
-            None if begin => self.together = Some(Vec::new()),
+            None if begin => (self.together, self.together_bytes) = (Some(Vec::new()), 0),
             Some(together) if !begin => {
                 for (shard, batch) in together {
                     actions.push(Action::Apply { shard, portion: ShardBatch { shared: true, ..batch } });
@@ -288,6 +312,11 @@ impl Replica {
             actions.push(Action::Send(Message::Reached { marks: self.reached }));
         }
     }
+}
+
+/// The memory that a batch takes while it is held back.
+fn held_bytes(batch: &ShardBatch) -> usize {
+    size_of::<(ShardId, ShardBatch)>() + batch.touches.len() * size_of::<Touch>() + batch.body.len()
 }
 
 /// Checks that each operation can be read, and that no effect is beyond this number of slots.

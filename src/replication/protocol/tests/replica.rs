@@ -7,6 +7,7 @@ use crate::protocol::rewind_keys::Rewind;
 use crate::protocol::status::Link;
 use crate::protocol::wire::{Identity, Message, Record, Rows, SlotCounts, Subscribe};
 use bytes::Bytes;
+use haypile_base::limits::REPLICA_MESSAGE_MAX_BYTES;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::routing::placement::Placement;
@@ -417,4 +418,31 @@ fn the_sum_of_huge_lsns_does_not_overflow() {
     bench.hear(Message::Mark { published: vec![huge; 9] });
     bench.handle(Event::Idle);
     assert_eq!(bench.replica.offset(), Some(u64::MAX));
+}
+
+#[test]
+fn a_group_that_is_too_large_to_hold_is_copied_instead() {
+    let change = Change::Put(Row::string(vec![7_u8; 60_000]));
+    let name = Bytes::from_static(b"name");
+    let effect = Effect { table: TABLE, slot: Slot(1), name: name.into(), change, existed: None };
+    let mut body = Vec::new();
+    BodyWriter::new(&mut body, Origin::STRING).effect(&effect);
+    // All records share this body, so the test needs little memory.
+    let body = Bytes::from(body);
+    let largest = (REPLICA_MESSAGE_MAX_BYTES / body.len()) as u64;
+    let large = |number: u64| {
+        let Message::Record(small) = record(11 + number, 1, 2 + number) else { panic!("it is a record") };
+        Message::Record(Record { body: body.clone(), ..small })
+    };
+    let mut bench = Bench::flowing();
+    bench.hear(Message::Together { begin: true });
+    assert!((0..largest).all(|number| bench.hear(large(number)).is_empty()));
+    assert_eq!(bench.hear(Message::Together { begin: false }).len() as u64, largest);
+    // The next group is counted by itself.
+    bench.hear(Message::Together { begin: true });
+    let last =
+        (0..=2 * largest + 2).find(|number| bench.hear(large(largest + number)) == [Action::Disconnect]);
+    assert!(last.is_some_and(|last| last > largest * 3 / 2), "{last:?}");
+    bench.pause_ms();
+    assert_eq!(bench.connect(), [at(1, 0)]);
 }
