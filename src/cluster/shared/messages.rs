@@ -1,7 +1,7 @@
 //! The requests about the shared state that a node answers, and their responses. They travel as JSON, so the
 //! names of variants and fields are part of the protocol.
 
-use super::state::{Head, Values};
+use super::state::{Head, Values, read_sent_head};
 use crate::entries::to_json;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,7 +9,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// The cluster with this id has a new head. Answered by `Done` when it is in force, or by `Lacks`.
-    Take { cluster: String, head: Head, values: Values },
+    Take {
+        cluster: String,
+        #[serde(deserialize_with = "read_sent_head")]
+        head: Head,
+        values: Values,
+    },
     /// Asks whether the node could still log in at the others with these users, in Base64. Answered by `Done`,
     /// or refused.
     MayLogIn(String),

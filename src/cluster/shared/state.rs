@@ -13,7 +13,7 @@ use haypile_base::invariant;
 use haypile_base::limits::{
     SHARED_PARAMETERS_MAX_BYTES, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES, SHARED_VALUE_MAX_BYTES,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 
 /// The key of the head in the registry.
@@ -24,6 +24,8 @@ const USERS: &str = "~users";
 pub const NOTIFY: &str = "notify_keyspace_events";
 /// How many of the last changes the head lists.
 const CHANGES_LISTED: usize = 16;
+/// The counters in a head from another node must be below this, so that counting on cannot overflow.
+const COUNTERS_END: u64 = 1 << 62;
 
 /// Values by their key in the registry. Each is a tag, a space, and the content in Base64.
 pub type Values = BTreeMap<String, String>;
@@ -95,10 +97,26 @@ fn content(value: &str) -> &str {
     value.split_once(' ').map_or("", |(_, content)| content)
 }
 
+/// Reads a head that another node sends.
+pub(super) fn read_sent_head<'d, D: Deserializer<'d>>(from: D) -> Result<Head, D::Error> {
+    Head::deserialize(from)?.checked(COUNTERS_END).map_err(serde::de::Error::custom)
+}
+
 impl Head {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<Head, String> {
         let head = found.get(HEAD).map(|there| from_json::<Head>("the shared state", &there.value));
-        Ok(head.transpose()?.unwrap_or_default())
+        // Whatever a node has taken from another, and has counted on from, must stay readable.
+        head.transpose()?.unwrap_or_default().checked(2 * COUNTERS_END)
+    }
+
+    /// Refuses numbers that no series of changes leads to.
+    fn checked(self, counters_end: u64) -> Result<Head, String> {
+        let (version, ScriptNumbers { first, next, .. }) = (self.version, self.scripts);
+        let are_scripts_valid = next.checked_sub(first).is_some_and(|kept| kept <= SHARED_SCRIPTS_MAX);
+        if are_scripts_valid && version.max(next) < counters_end {
+            return Ok(self);
+        }
+        Err(format!("the shared state is damaged: it has version {version}, and scripts {first} to {next}"))
     }
 
     /// `parameters` and `notify`.
@@ -277,6 +295,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::to_json;
+    use crate::shared::messages::Request;
 
     #[test]
     fn the_oldest_scripts_make_room() {
@@ -307,5 +327,23 @@ mod tests {
         assert_eq!(lacking, ["~scripts/0"]);
         assert_eq!(old.with(&new.head, &new.values_at(&lacking)), Ok(new.clone()));
         assert!(new.head.includes(&old.head) && !old.next().head.includes(&new.head));
+    }
+
+    #[test]
+    fn a_head_with_impossible_numbers_is_refused() {
+        let accepted = |version: u64, first: u64, next: u64| {
+            let head =
+                Head { version, scripts: ScriptNumbers { series: u64::MAX, first, next }, ..Head::default() };
+            let there = Found { value: to_json(&head).into_bytes(), revision: 1 };
+            let sent = to_json(&Request::Take { cluster: "c".to_owned(), head, values: Values::new() });
+            let stored = Head::read(&BTreeMap::from([(HEAD.to_owned(), there)]));
+            (from_json::<Request>("it", sent.as_bytes()).is_ok(), stored.is_ok())
+        };
+        assert_eq!(accepted(7, 5, 5 + SHARED_SCRIPTS_MAX), (true, true));
+        assert_eq!(accepted(COUNTERS_END, 0, 0), (false, true));
+        assert_eq!(accepted(u64::MAX, 0, 0), (false, false));
+        assert_eq!(accepted(7, u64::MAX, u64::MAX), (false, false));
+        assert_eq!(accepted(7, 5, 6 + SHARED_SCRIPTS_MAX), (false, false));
+        assert_eq!(accepted(7, 5, 4), (false, false));
     }
 }
