@@ -191,10 +191,14 @@ impl Hub {
         });
     }
 
-    /// Whether the process is stopping. If so, ends moves and the links to primaries, and lets all waiting clients go.
+    /// Whether the process is stopping. If so, ends moves, the links to primaries and its lead of the registry, and lets
+    /// all waiting clients go.
     fn is_stopping(&self) -> bool {
         let stopping = self.cores.shared.stopping.load(Ordering::Acquire);
         if stopping {
+            if let Some((registry, _)) = &self.cores.node.cluster {
+                registry.resign();
+            }
             self.moves.cancel();
             self.codis.tables.cancel();
             self.upstream.end();

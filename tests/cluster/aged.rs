@@ -233,7 +233,9 @@ fn two_gigabytes_are_not_copied_and_no_client_waits_long() {
     let mut failed = Vec::new();
     for (what, at, stop, limit_ms) in stops.into_iter().chain([("kill", 0, Server::kill9 as _, 5_000)]) {
         cluster.must("rebalance --yes");
-        eventually("it is a primary", || cluster.primary_slots(at).len() > 300);
+        // Otherwise the waits of the rebalancing would add to those of the stop.
+        eventually("it has ended", || cluster.tool("rebalance --plan").0.contains("is spread evenly"));
+        assert!(cluster.primary_slots(at).len() > 300);
         let (longest, copies) = restart_under_load(&mut cluster, at, stop);
         println!("{what} of node {at}: the longest wait is {longest:.2?}, and {copies} copies are begun");
         failed.extend((copies > 0 || longest > Duration::from_millis(limit_ms)).then_some((what, at)));

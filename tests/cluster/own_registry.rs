@@ -1,9 +1,13 @@
 //! Nodes that keep their cluster's registry themselves: they begin, lose each other and are replaced.
 
+use haypile_tests::args;
 use haypile_tests::harness::{Options, Server, haypile_binary};
 use haypile_tests::nodes::{eventually, take_writes};
 use std::fs;
+use std::net::TcpStream;
 use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
 fn url(nodes: &[&Server]) -> String {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
@@ -151,6 +155,31 @@ fn voters_that_keep_their_files_follow_a_rescued_one() {
     take_writes(&nodes);
     nodes[0].kill9();
     take_writes(&nodes[1..]);
+}
+
+#[test]
+fn a_leader_that_takes_long_to_stop_is_replaced_meanwhile() {
+    let mut nodes = prepare(3, &[]);
+    nodes.iter_mut().for_each(Server::restart);
+    take_writes(&nodes);
+    eventually("all vote", || nodes.iter().all(has_joined));
+    let renew = args!["HAYPILE-REGISTRY", r#"{"cluster":"shop","ask":{"KeepAlive":""}}"#];
+    let leads = |node: &Server| node.client().must(&renew).said().contains("Done");
+    let mut at = None;
+    eventually("one leads", || {
+        at = nodes.iter().position(leads);
+        at.is_some()
+    });
+    let mut leader = nodes.remove(at.expect("it was found"));
+    // The stop waits a minute for this script.
+    let mut busy = leader.client();
+    busy.send(&args!["EVAL", "while true do end", "0"]).expect("it is connected");
+    sleep(Duration::from_millis(500));
+    leader.signal("TERM");
+    eventually("it takes no connections", || TcpStream::connect(leader.address()).is_err());
+    eventually("another one leads", || nodes.iter().any(leads));
+    assert!(leader.alive(), "the others had to wait for the end of its process");
+    leader.kill9();
 }
 
 #[test]

@@ -105,6 +105,10 @@ pub trait Registry: Send + Sync {
         Box::pin(async { Err(io::Error::other("the nodes do not keep this registry")) })
     }
 
+    /// Internal: the process stops. That may take long, and others can no longer reach it, so it must not lead.
+    #[doc(hidden)]
+    fn resign(&self) {}
+
     /// Problems with this node's part of the registry, as lines for operators.
     fn troubles(&self) -> Vec<String> {
         Vec::new()

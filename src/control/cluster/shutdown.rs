@@ -100,22 +100,20 @@ fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
     peers.into_keys().collect()
 }
 
-/// Waits until the other nodes have applied the new map, because they forward commands to this node until
-/// then.
+/// Waits until the other nodes have applied the new map. Until then they forward commands to this node, and may have no
+/// link to a new primary, so that its majority depends on this node.
 async fn await_others(cluster: &Rc<Cluster>) {
     let (epoch, now_ms) = (cluster.epoch(), boot_ms());
     let others: Vec<String> =
         cluster.member.borrow().heartbeats(now_ms).map(|heartbeat| heartbeat.from.clone()).collect();
     for node in others {
-        let has_learned = async {
-            while let Ok(ClusterResponse::Heard { epoch: known, .. }) =
-                cluster.ask(&node, &ClusterRequest::Beat(Box::new(cluster.heartbeat()))).await
-                && known < epoch
-            {
-                sleep(PAUSE).await;
-            }
-        };
+        let beat = || ClusterRequest::Beat(Box::new(cluster.heartbeat()));
         // The node may have died a moment ago.
-        let _ = timeout(PEER_WAIT, has_learned).await;
+        while let Ok(Ok(ClusterResponse::Heard { epoch: known, .. })) =
+            timeout(PEER_WAIT, cluster.ask(&node, &beat())).await
+            && known < epoch
+        {
+            sleep(PAUSE).await;
+        }
     }
 }

@@ -87,6 +87,14 @@ impl Member {
         elected.map(drop).map_err(|_| "no other voter takes the lead".to_owned())
     }
 
+    /// Sends no more heartbeats and stands for no election, for good. An only member goes on answering this node.
+    pub fn resign(&self) {
+        if !self.others().is_empty() {
+            self.steps_down.store(true, Ordering::Relaxed);
+            self.raft.runtime_config().tick(false);
+        }
+    }
+
     pub async fn catch_up(&self, id: Id, address: &str) -> Result<(), String> {
         invariant!(self.changing.try_lock().is_err(), "`lead` cannot remove a learner that is catching up");
         let copied = timeout(CATCH_UP_WAIT, self.raft.add_learner(id, BasicNode::new(address), true)).await;

@@ -411,6 +411,10 @@ impl Registry for RaftRegistry {
         Box::pin(async { done(self.ask(RegistryRequest::ChangeVoters(change)).await?).map(drop) })
     }
 
+    fn resign(&self) {
+        self.member.iter().for_each(|member| member.resign());
+    }
+
     fn troubles(&self) -> Vec<String> {
         self.member.as_ref().map(|member| member.troubles()).unwrap_or_default()
     }
