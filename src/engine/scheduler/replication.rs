@@ -175,7 +175,17 @@ impl ShardReplication {
             Replicate::Numbers => {
                 answer(local.shard.id, from, Replicated::Numbers(numbers::of(local)), context)
             }
+            Replicate::Append(batches) if local.shard.is_full() => self.join_waiting(from, batches),
             what => self.queue.push_back((from, what)),
+        }
+    }
+
+    /// On a full disk each turn goes through the queue, so records join those of their link that are waiting.
+    fn join_waiting(&mut self, from: LinkId, batches: VecDeque<ShardBatch>) {
+        let mut last = self.queue.iter_mut().rev().take_while(|(_, of)| matches!(of, Replicate::Append(_)));
+        match last.find(|(link, _)| link.ticket == from.ticket) {
+            Some((_, Replicate::Append(waiting))) => waiting.extend(batches),
+            _ => self.queue.push_back((from, Replicate::Append(batches))),
         }
     }
 
