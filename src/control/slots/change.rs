@@ -25,6 +25,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 
 const RECOVER_EVERY: Duration = Duration::from_millis(500);
+const RECOVERY_SLOW: Duration = Duration::from_secs(1);
 
 pub struct Changes {
     cores: Rc<Cores>,
@@ -290,7 +291,16 @@ impl Change {
         if gained.is_empty() {
             return gained;
         }
+        let (began, slots) = (Instant::now(), set::count(&gained));
         let responses = self.cores().ask_cores(CoreRequest::RecoverTransactions(Arc::new(gained))).await;
+        let took = began.elapsed();
+        if took > RECOVERY_SLOW {
+            tracing::warn!(
+                slots,
+                ?took,
+                "slots have waited for the disk, to find their prepared transactions"
+            );
+        }
         responses.iter().fold(TableSlots::new(), |all, response| match response {
             CoreResponse::Unrecovered(slots) => set::union(&all, slots),
             _ => all,
