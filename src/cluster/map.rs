@@ -657,7 +657,7 @@ pub mod all_as_text {
 
     pub fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<TableSlots, D::Error> {
         let text = String::deserialize(from)?;
-        crate::messages::read_slots(&text).map_err(D::Error::custom)
+        set::parse_all(&text).map_err(|_| D::Error::custom(format!("{text:?} names no slots")))
     }
 }
 

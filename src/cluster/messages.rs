@@ -6,15 +6,12 @@ use crate::election::Vote;
 use crate::health::Health;
 use crate::map::Map;
 use crate::member::{Heartbeat, VoteRequest};
-use haypile_base::slot::set::{self, TableSlots};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 /// The statistics of other nodes are summed and multiplied, so larger ones are lowered to this as they are read.
 /// Refusing them would cost the sender its lease.
 const STATISTIC_MAX: u64 = 1 << 53;
-/// The most slots that a list may name: 1,024 in each of the most databases. Ten bytes can name all slots of a table.
-const LISTED_SLOTS_MAX: u64 = 1 << 24;
 
 /// A request from one node to another, sent as the argument of HAYPILE-CLUSTER.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,21 +58,6 @@ pub enum ClusterResponse {
     Health(#[serde(deserialize_with = "read_health")] Health),
 }
 
-/// Internal: as `set::parse_all`, for a list from another node.
-#[doc(hidden)]
-pub fn read_slots(text: &str) -> Result<TableSlots, String> {
-    let count = |run: &str| -> Option<u64> {
-        let (first, last) = run.split_once('-')?;
-        Some(u64::from(last.parse::<u16>().ok()?.checked_sub(first.parse::<u16>().ok()?)?))
-    };
-    // What is no run is a table or a single slot, or is refused below.
-    let beyond_first: u64 = text.split([' ', ':', ',']).filter_map(count).sum();
-    if beyond_first > LISTED_SLOTS_MAX {
-        return Err("a list names too many slots".into());
-    }
-    set::parse_all(text).map_err(|_| format!("{text:?} names no slots"))
-}
-
 fn read_heartbeat<'d, D: Deserializer<'d>>(from: D) -> Result<Box<Heartbeat>, D::Error> {
     let mut heartbeat = Value::deserialize(from)?;
     heartbeat.get_mut("report").into_iter().for_each(lower_numbers);
@@ -117,13 +99,5 @@ mod tests {
         let health = |stalled_ms: u64| ClusterResponse::Health(Health { stalled_ms, ..Health::default() });
         let read = from_json::<ClusterResponse>("it", to_json(&health(u64::MAX)).as_bytes());
         assert_eq!(read, Ok(health(STATISTIC_MAX)));
-    }
-
-    #[test]
-    fn a_short_list_cannot_name_slots_that_fill_the_memory() {
-        assert_eq!(read_slots("0-3,7 2:1-2").map(|slots| set::count(&slots)), Ok(7));
-        assert!(read_slots("3-1").is_err());
-        let tables: Vec<String> = (0..300).map(|table| format!("{table}:0-65534")).collect();
-        assert_eq!(read_slots(&tables.join(" ")).err().as_deref(), Some("a list names too many slots"));
     }
 }

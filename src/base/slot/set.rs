@@ -125,6 +125,15 @@ pub fn shown_all(tables: &TableSlots) -> String {
 
 /// Reads what `shown_all` has written.
 pub fn parse_all(text: &str) -> Result<TableSlots, NoSlots> {
+    // Ten bytes can name all slots of a table, so a short list from another node could fill the memory.
+    const SLOTS_MAX: u64 = 1 << 24;
+    let beyond_first = |run: &str| {
+        let (first, last) = run.split_once('-')?;
+        last.parse::<u16>().ok()?.checked_sub(first.parse().ok()?).map(u64::from)
+    };
+    if text.split([' ', ':', ',']).filter_map(beyond_first).sum::<u64>() > SLOTS_MAX {
+        return Err(NoSlots::OutOfRange);
+    }
     let mut tables = TableSlots::new();
     for part in text.split(' ').filter(|part| !part.is_empty()) {
         let (table, slots) = part.split_once(':').unwrap_or(("0", part));
@@ -154,6 +163,13 @@ mod tests {
         assert_eq!(union(&slots(""), &slots("2:1")), slots("2:1"));
     }
     use proptest::prelude::*;
+
+    #[test]
+    fn a_short_list_cannot_name_slots_that_fill_the_memory() {
+        let tables: Vec<String> = (0..300).map(|table| format!("{table}:0-65534")).collect();
+        assert_eq!(parse_all(&tables[..2].join(" ")).map(|slots| count(&slots)), Ok(2 * 65_535));
+        assert_eq!(parse_all(&tables.join(" ")).map(drop), Err(NoSlots::OutOfRange));
+    }
 
     #[test]
     fn slots_are_read_as_pika_reads_them() {

@@ -1,8 +1,7 @@
 //! Asks another node which of its slots are damaged.
 
 use haypile_base::config::Config;
-use haypile_base::slot::set::TableSlots;
-use haypile_cluster::messages::read_slots;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_io::peer::{CONNECT_WAIT, PeerNode};
 
 /// A node of an earlier version knows of none.
@@ -17,5 +16,6 @@ pub async fn damaged_slots(config: &Config, host: &str, port: u16) -> Result<Tab
         return Err("it has damaged files, and does not know yet which slots they concern".into());
     }
     let slots = info.lines().find_map(|line| line.strip_prefix("damaged_slot_list:"));
-    read_slots(slots.unwrap_or_default()).map_err(|_| "its list of damaged slots is not understood".into())
+    set::parse_all(slots.unwrap_or_default())
+        .map_err(|_| "its list of damaged slots is not understood".into())
 }
