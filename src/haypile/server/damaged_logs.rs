@@ -10,7 +10,7 @@ use haypile_base::slot::set::TableSlots;
 use haypile_base::sometimes;
 use haypile_base::util::files::remove_if_there;
 use haypile_control::replica::{incomplete, saved_offset};
-use haypile_control::slots_without_other_copy;
+use haypile_control::{forget_copies, slots_without_other_copy};
 use haypile_engine::routing::files;
 use haypile_engine::scheduler::recovery::read_transactions;
 use haypile_engine::scheduler::recovery::salvage::{Keep, sift};
@@ -49,7 +49,7 @@ impl ShardLog {
     pub fn replace(&self, data: &DataDir, rule: Keep) -> Result<PathBuf, Box<dyn Error>> {
         let mut new = NewLog::begin(&self.log, Lsn(self.head.persisted_lsn))?;
         sift((&self.log, &self.head), rule, |record| new.append(record))?;
-        forget_offsets(data)?;
+        forget_offsets(data, self.log.shard)?;
         data.disks.mark_log_replaced(self.log.shard)?;
         Ok(new.install()?)
     }
@@ -61,10 +61,10 @@ impl ShardLog {
     }
 }
 
-/// Must precede dropping records. These files would claim that the node has more of its primary's writes than it has.
-pub(super) fn forget_offsets(data: &DataDir) -> io::Result<()> {
+/// Must precede dropping records of a shard. These files would claim that the node has more of its primary's writes than it has.
+pub(super) fn forget_offsets(data: &DataDir, shard: ShardId) -> io::Result<()> {
     saved_offset::discard(&data.path)?;
-    remove_if_there(data.path.join("copied"))?;
+    forget_copies(&data.path, &data.placement.slots_of(shard))?;
     remove_if_there(data.path.join("redis-stream"))
 }
 

@@ -218,7 +218,7 @@ fn set_aside(config: &Config, data: &DataDir, shard: ShardId) -> Result<PathBuf,
     if config.primary()?.is_some() {
         incomplete::note(&data.path, None)?;
     }
-    forget_offsets(data)?;
+    forget_offsets(data, shard)?;
     replica_list::note_set_aside(&data.path)?;
     note_lost(&data.path, &data.placement, &[shard].into())?;
     Ok(data.disks.set_aside(shard)?)
