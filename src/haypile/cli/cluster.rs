@@ -73,8 +73,9 @@ struct Rescue {
 
 impl Rescue {
     const WARNING: &str = "\
-Do this on one node only, and start it before the other voters: until they reach it, they could go on among
-themselves. Then they follow it, and what only they knew of the cluster is lost.";
+Do this on one node only. Stop the other voters, and start them after it: they could go on among themselves
+otherwise. Then they follow it, and what only they knew of the cluster is lost. On voters of earlier versions,
+delete the file `registry` first.";
 
     fn run(&self) -> Result<ExitCode, String> {
         let data = DataDir::existing(&self.dir).map_err(|fault| fault.to_string())?;

@@ -9,8 +9,8 @@ use openraft::{BasicNode, EntryPayload, LogId, Membership, Vote};
 const NUMBERS_END: u64 = 1 << 62;
 
 pub const AHEAD: &str = "this node has applied entries of the registry that the leader's log lacks, as most voters have gone \
-                         back in time: stop this node, run `haypile cluster rescue-registry` with its data directory, and \
-                         start it";
+                         back in time: stop all nodes, run `haypile cluster rescue-registry` with the data directory of \
+                         only one that says this, and start that one first";
 
 /// `own` is this member's id, and `applied` the last entry that it has applied.
 pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Result<(), &'static str> {
