@@ -6,8 +6,6 @@ use haypile_tests::nodes::{eventually, take_writes};
 use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
-use std::thread::sleep;
-use std::time::Duration;
 
 fn url(nodes: &[&Server]) -> String {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
@@ -173,8 +171,9 @@ fn a_leader_that_takes_long_to_stop_is_replaced_meanwhile() {
     let mut leader = nodes.remove(at.expect("it was found"));
     // The stop waits a minute for this script.
     let mut busy = leader.client();
+    assert_eq!(busy.ask("CONFIG SET busy-reply-threshold 100").said(), "OK");
     busy.send(&args!["EVAL", "while true do end", "0"]).expect("it is connected");
-    sleep(Duration::from_millis(500));
+    eventually("it runs", || leader.client().ask("PING").error_text().starts_with("BUSY"));
     leader.signal("TERM");
     eventually("it takes no connections", || TcpStream::connect(leader.address()).is_err());
     eventually("another one leads", || nodes.iter().any(leads));

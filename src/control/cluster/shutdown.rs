@@ -9,7 +9,7 @@ use haypile_base::clock::boot_ms;
 use haypile_base::slot::set;
 use haypile_cluster::map::ChangedGroups;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -104,15 +104,15 @@ fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
 /// link to a new primary, so that its majority depends on this node.
 async fn await_others(cluster: &Rc<Cluster>) {
     let (epoch, now_ms) = (cluster.epoch(), boot_ms());
-    let others: Vec<String> =
+    let mut behind: VecDeque<String> =
         cluster.member.borrow().heartbeats(now_ms).map(|heartbeat| heartbeat.from.clone()).collect();
-    for node in others {
-        let beat = || ClusterRequest::Beat(Box::new(cluster.heartbeat()));
+    // In turns, since the heartbeat brings the map, and a slow node must not keep it from the others.
+    while let Some(node) = behind.pop_front() {
+        let beat = ClusterRequest::Beat(Box::new(cluster.heartbeat()));
         // The node may have died a moment ago.
-        while let Ok(Ok(ClusterResponse::Heard { epoch: known, .. })) =
-            timeout(PEER_WAIT, cluster.ask(&node, &beat())).await
-            && known < epoch
-        {
+        let answer = timeout(PEER_WAIT, cluster.ask(&node, &beat)).await;
+        if matches!(answer, Ok(Ok(ClusterResponse::Heard { epoch: known, .. })) if known < epoch) {
+            behind.push_back(node);
             sleep(PAUSE).await;
         }
     }
