@@ -7,7 +7,7 @@
 //! records that recovery has logged again, which the replica has in their original place.
 //!
 //! In sharding mode a replica may be loading too. It still sends the slots of which it has a whole copy from this node
-//! (`Roles::offered`), since its own recovery does not touch them. So no node waits for the recovery of another.
+//! (`Roles::offered`), since its own recovery does not touch them. So no recovery waits for another.
 //!
 //! A replica has whole transactions, so this node takes all that a replica has more, or nothing. Only slots whose disk
 //! was given up take whatever there is.
