@@ -21,8 +21,12 @@ use std::time::{Duration, Instant};
 const KEYS: usize = 3_000;
 
 fn aged_cluster(more: &[&str]) -> Cluster {
+    aged_cluster_with("majority", more)
+}
+
+fn aged_cluster_with(consistency: &str, more: &[&str]) -> Cluster {
     let logs = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "8MiB"];
-    let cluster = Cluster::three(&[&logs, &["--cluster-consistency", "majority"][..], more].concat());
+    let cluster = Cluster::three(&[&logs, &["--cluster-consistency", consistency][..], more].concat());
     fill(&mut cluster.nodes[0].client(), "quiet", 0..KEYS, 100, &[]);
     roll_logs_over(&cluster, &cluster.nodes);
     cluster
@@ -119,25 +123,65 @@ fn a_node_that_was_away_for_longer_than_the_logs_reach_copies_only_slots_that_we
     }
 }
 
-#[test]
-fn a_full_sync_that_a_majority_needs_holds_up_no_other_slot() {
-    let mut cluster = aged_cluster(&[]);
+fn limit_copies(node: &Server, rate: u32) {
+    assert_eq!(node.client().ask(&format!("CONFIG SET copy-bytes-per-second {rate}")), Value::ok());
+}
+
+/// The last node is down, and the first one copies a table slowly. Also returns the command that selects that table.
+fn with_a_needed_full_sync(consistency: &str) -> (Cluster, String) {
+    let mut cluster = aged_cluster_with(consistency, &[]);
     let (mut large, select) =
-        add_table(&cluster, "large --slots 64 --consistency majority", &cluster.nodes[1]);
+        add_table(&cluster, &format!("large --slots 64 --consistency {consistency}"), &cluster.nodes[1]);
     cluster.await_served();
     fill(&mut large, "early", 0..100, 10, &[]);
     cluster.nodes[0].kill9();
     eventually("others have its slots", || cluster.tool("status").1);
     fill(&mut large, "large", 0..KEYS, 1_000, &[]);
     leave_behind(&mut cluster);
-    let limit_copies = |node: &Server, rate: u32| {
-        assert_eq!(node.client().ask(&format!("CONFIG SET copy-bytes-per-second {rate}")), Value::ok());
-    };
     cluster.nodes[1..].iter().for_each(|node| limit_copies(node, 5_000));
     cluster.nodes[0].restart();
     eventually("it is being copied to", || cluster.nodes[1..].iter().all(|node| full_copies(node) > 0));
     cluster.nodes[2].kill9();
     take_writes(&cluster.nodes[..2]);
+    (cluster, select)
+}
+
+#[test]
+fn a_full_sync_of_async_slots_holds_up_no_transaction_on_others() {
+    let (cluster, large) = with_a_needed_full_sync("async");
+    eventually("they miss it", || cluster.tool("status").0.contains("has been silent since"));
+    // Both nodes are primaries of this table.
+    let (mut client, select) = add_table(&cluster, "spread --copies 1 --slots 64", &cluster.nodes[1]);
+    let mset = (0..50).fold("MSET".to_owned(), |all, key| format!("{all} key{key} value"));
+    let connect = |select: &str| {
+        let mut client = cluster.nodes[1].client();
+        assert_eq!(client.ask(select), Value::ok());
+        client
+    };
+    eventually("a transaction is committed", || {
+        let words: Vec<_> = mset.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+        connect(&select).call(&words).is_ok_and(|said| said == Value::ok())
+    });
+    assert!(client.info("distributed_transactions") > 0);
+    eventually("status says why", || cluster.tool("status").0.contains("take no transactions over nodes"));
+    assert_eq!(connect(&large).ask("SET plain value"), Value::ok());
+    let mut with_copied_slots = || {
+        for command in ["MULTI", &large, "SET both value", &select, &mset] {
+            client.ask(command);
+        }
+        client.ask("EXEC")
+    };
+    let refused = with_copied_slots();
+    assert!(refused.error_text().contains("CLUSTERDOWN"), "{refused:?}");
+    assert!(connect(&large).ask("GET both").is_nil());
+    limit_copies(&cluster.nodes[1], 0);
+    eventually("they are copied", || with_copied_slots().error_text().is_empty());
+    assert_eq!(connect(&large).ask("GET both"), Value::bulk("value"));
+}
+
+#[test]
+fn a_full_sync_that_a_majority_needs_holds_up_no_other_slot() {
+    let (mut cluster, select) = with_a_needed_full_sync("majority");
     let why = format!("their majority needs the full sync of {}", cluster.nodes[0].address());
     eventually("status says why", || matches!(cluster.tool("status"), (said, false) if said.contains(&why)));
     limit_copies(&cluster.nodes[1], 0);

@@ -51,6 +51,8 @@ pub mod disk_use {
 pub mod incomplete {
     #[derive(Default)]
     pub struct SharedIncomplete {}
+    #[derive(Default)]
+    pub struct SharedSlots {}
 }
 
 pub mod shard {

@@ -1,8 +1,9 @@
 //! Keeps a full sync of some slots from holding up the others, when their majority needs the replica that copies.
 //!
 //! A link delivers no records during a full sync, and a shard acknowledges its records in order. So the primary's
-//! heartbeats ask that replica to copy over a separate link, and the primary does not serve those slots meanwhile. While
-//! other replicas make the majority, the link stays whole: over two, a transaction could arrive in part.
+//! heartbeats ask that replica to copy over a separate link, and the primary does not serve those slots meanwhile. In an
+//! `async` table only distributed transactions need a majority, so only they are refused. While other replicas make the
+//! majority, the link stays whole: over two, a transaction could arrive in part.
 
 use super::Cluster;
 use super::membership::takes_records;
@@ -42,9 +43,10 @@ pub async fn run(cluster: Rc<Cluster>) {
         };
         // After a request has ended, the replica needs a moment to join its links again.
         recent.rotate_right(1);
-        recent[0] =
-            set::of(requests.values().flat_map(set::each).filter(|(table, _)| !cluster.is_async(*table)));
-        let unserved = set::of(recent.iter().flat_map(set::each));
+        recent[0] = set::of(requests.values().flat_map(set::each));
+        let all = set::of(recent.iter().flat_map(set::each));
+        let (of_async, unserved) = all.into_iter().partition(|(table, _)| cluster.is_async(*table));
+        cluster.moves.changes.replicas.set_without_majority(of_async);
         if requests == *cluster.copied_apart.borrow() && unserved == cluster.roles.awaiting_copies() {
             continue;
         }
@@ -69,13 +71,18 @@ pub fn apart(cluster: &Cluster) -> TableSlots {
 }
 
 /// What `cluster status` says.
-pub fn shown(cluster: &Cluster) -> Option<String> {
-    let slots = cluster.roles.awaiting_copies();
+pub fn shown(cluster: &Cluster) -> Vec<String> {
     let nodes: Vec<String> =
         cluster.copied_apart.borrow().keys().map(|node| cluster.address_of(node)).collect();
-    let (shown, nodes) = (set::shown_all(&slots), nodes.join(" and "));
-    (!slots.is_empty() && !nodes.is_empty())
-        .then(|| format!("slots {shown} are not served: their majority needs the full sync of {nodes}"))
+    let line = |(slots, what): (&TableSlots, &str)| {
+        let (shown, nodes) = (set::shown_all(slots), nodes.join(" and "));
+        (!slots.is_empty() && !nodes.is_empty())
+            .then(|| format!("slots {shown} {what}: their majority needs the full sync of {nodes}"))
+    };
+    let (unserved, of_async) =
+        (cluster.roles.awaiting_copies(), cluster.cores.published.without_majority.get());
+    let all = [(&unserved, "are not served"), (&*of_async, "take no transactions over nodes")];
+    all.into_iter().filter_map(line).collect()
 }
 
 /// This node, and the links of its replicas.
@@ -105,8 +112,7 @@ impl Primary<'_> {
     /// member only while the slots are served.
     fn needs(&self, node: &str, slots: &TableSlots) -> bool {
         set::each(slots).any(|slot| {
-            !self.cluster.is_async(slot.0)
-                && self.is_member(node, slot)
+            self.is_member(node, slot)
                 && self.online(slot).filter(|other| other != node).count()
                     < self.map.group(slot.0, slot.1).members.len() / 2
         })
@@ -138,13 +144,14 @@ impl Primary<'_> {
 
     /// The full syncs of members for which writes to other slots wait.
     fn in_the_way(&self) -> Requests {
+        let mut waiting = self.cluster.roles.assigned().own();
+        let transactions_wait = self.cluster.cores.published.awaits_copies();
+        waiting.retain(|table, _| transactions_wait || !self.cluster.is_async(*table));
         let in_the_way = |link: &AttachedReplica| {
             let node = name(link).filter(|node| !link.facts.online && self.may_finish(node))?;
             let copied = set::of(set::each(&link.copied).filter(|slot| self.is_member(&node, *slot)));
-            let own = self.cluster.roles.assigned().own();
-            let waits = self.needs(&node, &set::common(link.slots.as_deref()?, &own));
-            let has_others =
-                set::without(&own, &copied).into_keys().any(|table| !self.cluster.is_async(table));
+            let waits = self.needs(&node, &set::common(link.slots.as_deref()?, &waiting));
+            let has_others = !set::without(&waiting, &copied).is_empty();
             (waits && has_others && !copied.is_empty()).then_some((node, copied))
         };
         self.links.iter().filter_map(in_the_way).collect()

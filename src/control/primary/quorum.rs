@@ -102,6 +102,11 @@ impl Quorum {
         self.reached.get_mut(at).into_iter().for_each(|reached| *reached = 0);
     }
 
+    /// Must be called when slots begin to count that were written before.
+    pub(super) fn forget_reached(&mut self) {
+        self.reached.clear();
+    }
+
     /// Must be called when the slots that this node writes, or those of a replica, have changed. In sharding
     /// mode, `own` are the slots that this node writes.
     pub fn regroup(

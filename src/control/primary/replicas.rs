@@ -59,6 +59,8 @@ pub struct Replicas {
     quorum: RefCell<Quorum>,
     /// In a cluster: the quorum for distributed transactions.
     majority: RefCell<Quorum>,
+    /// The slots that do not count for `majority`.
+    without_majority: RefCell<TableSlots>,
     /// None if this node is in no cluster, or has no map yet.
     counted: RefCell<Option<ClusterCopies>>,
     /// In a cluster: since when too few replicas have been accepting this node's writes.
@@ -104,6 +106,7 @@ impl Replicas {
             attached: RefCell::default(),
             quorum: RefCell::default(),
             majority: RefCell::new(Quorum::of_majority()),
+            without_majority: RefCell::default(),
             counted: RefCell::default(),
             lacks_since: Cell::default(),
             waits: RefCell::default(),
@@ -226,10 +229,25 @@ impl Replicas {
         let own = self.cores.node.assigned().map(|assigned| self.cores.without_failed(assigned.own()));
         self.quorum.borrow_mut().first = Some(self.cores.config().consensus_level as usize);
         if let Some(copies) = &*self.counted.borrow() {
-            self.majority.borrow_mut().regroup(own.clone(), &self.attached.borrow(), Some(copies));
+            let counted = own.as_ref().map(|own| set::without(own, &self.without_majority.borrow()));
+            self.majority.borrow_mut().regroup(counted, &self.attached.borrow(), Some(copies));
         }
         self.quorum.borrow_mut().regroup(own, &self.attached.borrow(), self.counted.borrow().as_ref());
         self.update_quorum();
+    }
+
+    /// In a cluster: lets distributed transactions go on without these slots, and refuses those that use them.
+    pub(crate) fn set_without_majority(&self, slots: TableSlots) {
+        let before = self.without_majority.replace(slots.clone());
+        if before == slots {
+            return;
+        }
+        // The cores must know of a slot for as long as it does not count.
+        let published = &self.cores.published.without_majority;
+        published.set(set::union(&before, &slots).into());
+        self.majority.borrow_mut().forget_reached();
+        self.regroup();
+        published.set(slots.into());
     }
 
     /// Slots that cores may write while roles change, whatever these say. Their copies count at once.

@@ -38,6 +38,10 @@ impl Incomplete {
     }
 }
 
+/// Internal: slots that the replication thread names to the cores.
+#[doc(hidden)]
+pub type SharedSlots = Latest<Arc<TableSlots>>;
+
 /// Shared by all cores and the replication thread.
 #[derive(Default)]
 pub struct SharedIncomplete {

@@ -6,7 +6,7 @@
 use super::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use super::damage::SharedDamage;
 use super::disk_use::DiskUse;
-use super::incomplete::SharedIncomplete;
+use super::incomplete::{SharedIncomplete, SharedSlots};
 use crate::shard::state::AcceptedWrites;
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::{ShardId, TableId};
@@ -72,6 +72,9 @@ pub struct Published {
     /// tables. Distributed transactions wait until that reaches `copies_wanted`.
     copied: Box<[AtomicU64]>,
     copies_wanted: Box<[AtomicU64]>,
+    /// Internal: slots that are served, and for which `copied` does not hold, since their majority needs a full sync.
+    #[doc(hidden)]
+    pub without_majority: SharedSlots,
     /// Until when, by the monotonic clock, logs are synced without delay, and how many such syncs have ended.
     syncs_at_once_until_ms: AtomicU64,
     syncs: AtomicU64,
@@ -116,6 +119,7 @@ impl Published {
             needs_replicas: zeros(shards),
             copied: zeros(shards),
             copies_wanted: zeros(shards),
+            without_majority: SharedSlots::default(),
             syncs_at_once_until_ms: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
             may_distribute: AtomicBool::new(false),

@@ -8,6 +8,7 @@ use crate::conn::scope::with_core;
 use crate::conn::tasks::unless;
 use haypile_base::limits::distributed::{BYTES_MAX, KEYS_MAX};
 use haypile_base::slot::ShardId;
+use haypile_base::slot::set;
 use haypile_base::{invariant, knobs, limits};
 use haypile_commands::command::{ONE_KEY, Spec, flag};
 use haypile_engine::scheduler::messages::{Fetch, Fetched};
@@ -20,6 +21,7 @@ use haypile_storage::store::tx::{Effect, KeyRef, Source};
 use rustc_hash::FxHashSet;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(super) const WRITES: Spec = Spec { flags: flag::WRITE, ..ONE_KEY };
@@ -43,7 +45,22 @@ pub(super) fn admit(core: &Core, slots: &[TableSlot], is_whole: bool, writes: bo
     if is_unsure || is_whole && map.pause().is_some() || !slots.iter().all(is_served) {
         return Err(Failure::Unavailable);
     }
+    if writes && lacks_majority(core, slots, is_whole) {
+        return Err(Failure::Unavailable);
+    }
     if core.holding.holds(if writes { &WRITES } else { &ONE_KEY }) { Err(Failure::Paused) } else { Ok(()) }
+}
+
+/// Whether the shards would confirm copies that one of these slots does not have.
+pub(super) fn lacks_majority<'s>(
+    core: &Core,
+    slots: impl IntoIterator<Item = &'s TableSlot>,
+    is_whole: bool,
+) -> bool {
+    let published = &core.owner.context.published.without_majority;
+    let lacking = core.distributed.without_majority.get(published, |slots| Arc::new((*slots).clone()));
+    !lacking.is_empty()
+        && (is_whole || slots.into_iter().any(|(table, slot)| set::holds(&lacking, *table, *slot)))
 }
 
 impl Latches {

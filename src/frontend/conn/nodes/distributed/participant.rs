@@ -1,6 +1,6 @@
 //! Serves the requests of one session: a node's side of the protocol.
 
-use super::latches::Latches;
+use super::latches::{Latches, lacks_majority};
 use super::messages::{Answer, Failure, GARBLED, Mode, Refused, Request, Response, TableSlot, Work};
 use super::prepared::{self, PreparedTransaction};
 use super::records::{self, Decision, PrepareRecord, Prepared};
@@ -197,12 +197,23 @@ impl Participant {
         is_urgent: bool,
         stop: impl Future<Output = ()>,
     ) -> Option<Result<(), Failure>> {
+        let changes = || with_core(|core| core.owner.context.published.without_majority.version());
+        let lacks_majority = || {
+            let state = self.latches.session.state.borrow();
+            with_core(|core| lacks_majority(core, &state.slots, state.is_whole))
+        };
+        let changes_before = changes();
+        if lacks_majority() {
+            return Some(Err(Failure::Lost));
+        }
         let steps = shards::await_copies(self.latches.session.id, shards, is_urgent);
         let copied = unless(stop, shards::all_committed(&steps, shards.len())).await;
         steps.end();
-        // Once slots are lost, the shards no longer wait for their replicas.
-        let has_lost_slots = self.latches.session.losses.len() > 0;
-        copied.map(|copied| if has_lost_slots { Err(Failure::Lost) } else { copied })
+        // The shards do not wait for the replicas of slots that are lost or lack their majority. After two changes, the
+        // session's slots may have lacked it in between.
+        let is_void =
+            self.latches.session.losses.len() > 0 || lacks_majority() || changes() > changes_before + 1;
+        copied.map(|copied| if is_void { Err(Failure::Lost) } else { copied })
     }
 
     async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {

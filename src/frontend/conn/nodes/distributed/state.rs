@@ -9,6 +9,8 @@ use crate::conn::tasks::Mailbox;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Peer;
+use haypile_base::slot::set::TableSlots;
+use haypile_base::util::latest::LatestCopy;
 use haypile_base::{invariant, knobs, limits};
 use haypile_engine::scheduler::context::Context;
 use haypile_engine::scheduler::messages::{ClientId, Message, Step, StepDone};
@@ -35,6 +37,7 @@ pub(crate) struct Distributed {
     pub(super) decisions: BTreeMap<(u64, u64), Decision>,
     /// The task that deletes `decisions` is running.
     pub(super) is_forgetting: bool,
+    pub(super) without_majority: LatestCopy<Arc<TableSlots>>,
     random: RandomState,
     last_number: u64,
     check_at_ms: u64,
