@@ -109,9 +109,11 @@ impl Primary<'_> {
     }
 
     /// Whether one of these slots has no majority without the node. One that joins counts too, since it can become a
-    /// member only while the slots are served.
-    fn needs(&self, node: &str, slots: &TableSlots) -> bool {
-        set::each(slots).any(|slot| {
+    /// member only while the slots are served. `copied`: what it would copy apart. The transactions of `async` slots are not
+    /// worth giving up slots of other tables.
+    fn needs(&self, node: &str, slots: &TableSlots, copied: &TableSlots) -> bool {
+        let stay_served = copied.keys().all(|table| self.cluster.is_async(*table));
+        set::each(slots).filter(|(table, _)| stay_served || !self.cluster.is_async(*table)).any(|slot| {
             self.is_member(node, slot)
                 && self.online(slot).filter(|other| other != node).count()
                     < self.map.group(slot.0, slot.1).members.len() / 2
@@ -136,7 +138,7 @@ impl Primary<'_> {
             };
             let rest = set::of(set::each(slots).filter(is_missing));
             let led = set::union(&self.cluster.roles.assigned().own(), slots);
-            let goes_on = self.may_finish(node) && self.needs(node, &led);
+            let goes_on = self.may_finish(node) && self.needs(node, &led, &rest);
             (goes_on && !rest.is_empty()).then(|| (node.clone(), rest))
         };
         self.cluster.copied_apart.borrow().iter().filter_map(rest).collect()
@@ -150,7 +152,7 @@ impl Primary<'_> {
         let in_the_way = |link: &AttachedReplica| {
             let node = name(link).filter(|node| !link.facts.online && self.may_finish(node))?;
             let copied = set::of(set::each(&link.copied).filter(|slot| self.is_member(&node, *slot)));
-            let waits = self.needs(&node, &set::common(link.slots.as_deref()?, &waiting));
+            let waits = self.needs(&node, &set::common(link.slots.as_deref()?, &waiting), &copied);
             let has_others = !set::without(&waiting, &copied).is_empty();
             (waits && has_others && !copied.is_empty()).then_some((node, copied))
         };

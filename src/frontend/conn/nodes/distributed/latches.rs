@@ -45,7 +45,7 @@ pub(super) fn admit(core: &Core, slots: &[TableSlot], is_whole: bool, writes: bo
     if is_unsure || is_whole && map.pause().is_some() || !slots.iter().all(is_served) {
         return Err(Failure::Unavailable);
     }
-    if writes && lacks_majority(core, slots, is_whole) {
+    if writes && lacks_majority(core, slots, false) {
         return Err(Failure::Unavailable);
     }
     if core.holding.holds(if writes { &WRITES } else { &ONE_KEY }) { Err(Failure::Paused) } else { Ok(()) }

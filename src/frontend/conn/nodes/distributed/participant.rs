@@ -122,6 +122,9 @@ impl Participant {
         if with_core(|core| others.iter().any(|at| decisions::is_removed(&core.node.map, *at))) {
             return Err(Failure::Unavailable);
         }
+        if with_core(|core| lacks_majority(core, &self.latches.session.state.borrow().slots, false)) {
+            return Err(Failure::Unavailable);
+        }
         with_core(|core| {
             let is_latched = |effect: &Effect| {
                 let key = (effect.table, effect.name.to_bytes());
@@ -182,7 +185,11 @@ impl Participant {
         // The coordinator aborts by sending `Finish` early. Then stop waiting for replicas, and do not fail: a failure
         // would end the session before it has handled `Finish`.
         let session = self.latches.session.clone();
-        let copied = self.await_copies(&logged?, true, session.requests.ready()).await;
+        let mut copied = self.await_copies(&logged?, true, session.requests.ready()).await;
+        if copied.take_if(|copied| *copied == Err(Failure::Unavailable)).is_some() {
+            // Only that `Finish` can free the keys: the home slot may lack its majority too.
+            session.requests.ready().await;
+        }
         if copied.is_some() || session.requests.len() == 0 {
             copied.unwrap_or(Err(Failure::Unavailable))?;
             self.enter(Phase::Prepared);
@@ -191,6 +198,7 @@ impl Participant {
     }
 
     /// Waits until the logs of `shards` are synced and on a majority of their copies. None if `stop` has ended first.
+    /// `Unavailable` if some of the session's slots have no majority.
     async fn await_copies(
         &self,
         shards: &[ShardId],
@@ -204,16 +212,18 @@ impl Participant {
         };
         let changes_before = changes();
         if lacks_majority() {
-            return Some(Err(Failure::Lost));
+            return Some(Err(Failure::Unavailable));
         }
         let steps = shards::await_copies(self.latches.session.id, shards, is_urgent);
         let copied = unless(stop, shards::all_committed(&steps, shards.len())).await;
         steps.end();
         // The shards do not wait for the replicas of slots that are lost or lack their majority. After two changes, the
         // session's slots may have lacked it in between.
-        let is_void =
-            self.latches.session.losses.len() > 0 || lacks_majority() || changes() > changes_before + 1;
-        copied.map(|copied| if is_void { Err(Failure::Lost) } else { copied })
+        copied.map(|copied| match copied {
+            _ if self.latches.session.losses.len() > 0 => Err(Failure::Lost),
+            Ok(()) if lacks_majority() || changes() > changes_before + 1 => Err(Failure::Unavailable),
+            copied => copied,
+        })
     }
 
     async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {
@@ -233,7 +243,8 @@ impl Participant {
         let shards = self.latches.write(origin, effects, adds).await?;
         self.decision = decision;
         sometimes!(DecisionNotCopied, home.is_some());
-        self.await_copies(&shards, true, session.losses.ready()).await.unwrap_or(Err(Failure::Lost))?;
+        let copied = self.await_copies(&shards, true, session.losses.ready()).await;
+        copied.filter(|copied| *copied != Err(Failure::Unavailable)).unwrap_or(Err(Failure::Lost))?;
         self.enter(Phase::Decided);
         if let Some(home) = home {
             decisions::check_outcome(id, home, true);
