@@ -33,5 +33,8 @@ fn run(Options { dir, yes }: &Options) -> Result<ExitCode, String> {
     }
     DataDir::forget_replicas(dir).map_err(|fault| fault.to_string())?;
     println!("the next start asks no replica, and serves the data as it is");
+    println!(
+        "a replica that would lose most of its slots refuses this node until it is told to with `force`"
+    );
     Ok(ExitCode::SUCCESS)
 }
