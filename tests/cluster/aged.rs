@@ -206,20 +206,25 @@ fn primaries_spread_out_again_without_copies_after_a_stop_of_all_nodes() {
     assert_eq!(cluster.nodes.iter().map(full_copies).sum::<u64>(), 0);
 }
 
-/// Has two clients of each of these nodes write keys of all slots while `work` runs. Returns the longest time that one of
-/// them has spent on a write, with its retries.
+/// Has a client for each of these nodes and the first two tables write keys of all slots while `work` runs. Returns the
+/// longest time that one of them has spent on a write, with its retries.
 fn longest_wait(nodes: &[std::net::SocketAddr], work: impl FnOnce()) -> Duration {
     let ended = AtomicBool::new(false);
-    let write = |address| {
+    let write = |(address, table)| {
+        let connect = || {
+            let mut client = Client::connect(address).unwrap();
+            assert_eq!(client.ask(&format!("SELECT {table}")), Value::ok());
+            client
+        };
         let (mut client, mut longest) = (None, Duration::ZERO);
         for key in (0..).take_while(|_| !ended.load(Relaxed)) {
             let (began, set) = (Instant::now(), args!["SET", format!("load{}", key % 10_000), "v"]);
             eventually("it is written", || {
-                let said = client.get_or_insert_with(|| Client::connect(address).unwrap()).call(&set);
+                let said = client.get_or_insert_with(connect).call(&set);
                 said.inspect_err(|_| client = None).is_ok_and(|said| said == Value::ok())
             });
             if began.elapsed() > Duration::from_millis(300) {
-                println!("{}: a write through {address} has taken {:.2?}", now(), began.elapsed());
+                println!("{}: a write to {table} through {address} has taken {:.2?}", now(), began.elapsed());
             }
             longest = longest.max(began.elapsed());
         }
@@ -227,7 +232,8 @@ fn longest_wait(nodes: &[std::net::SocketAddr], work: impl FnOnce()) -> Duration
     };
     thread::scope(|scope| {
         let ends = Ends(&ended);
-        let writers: Vec<_> = nodes.iter().chain(nodes).map(|node| scope.spawn(|| write(*node))).collect();
+        let all = nodes.iter().flat_map(|node| [(*node, 0), (*node, 1)]);
+        let writers: Vec<_> = all.map(|of| scope.spawn(move || write(of))).collect();
         thread::sleep(Duration::from_secs(1));
         work();
         drop(ends);
