@@ -4,7 +4,7 @@
 //! wait for the copy of others.
 
 use super::backups::archive::now;
-use super::balance::is_balanced;
+use super::balance::{is_balanced, shares};
 use crate::cluster_faults::Ends;
 use haypile_tests::args;
 use haypile_tests::filling::{existing, fill};
@@ -259,7 +259,16 @@ fn restart_under_load(cluster: &mut Cluster, at: usize, stop: fn(&mut Server)) -
     (longest, cluster.nodes.iter().map(full_copies).sum::<u64>() - before)
 }
 
-/// With HAYPILE_OLD, the cluster begins with that program, and is upgraded first.
+fn await_compactions(node: &Server) {
+    let until = Instant::now() + Duration::from_secs(600);
+    while !node.client().info_text().contains("pending_compaction_bytes=0,") {
+        assert!(Instant::now() < until, "its compactions do not end");
+        thread::sleep(Duration::from_secs(1));
+    }
+}
+
+/// With HAYPILE_OLD, the cluster begins with that program, and is upgraded first. With HAYPILE_COMPACTED, the restarts wait
+/// until the nodes, which share one disk, have compacted what was loaded.
 #[test]
 #[ignore = "writes 2 GB to each of three nodes, and needs an idle machine"]
 fn two_gigabytes_are_not_copied_and_no_client_waits_long() {
@@ -270,6 +279,9 @@ fn two_gigabytes_are_not_copied_and_no_client_waits_long() {
     let (mut large, select) = add_table(&cluster, "large --consistency majority", &cluster.nodes[0]);
     fill(&mut large, "large", 0..200_000, 10_000, &[]);
     roll_logs_over(&cluster, &cluster.nodes);
+    if std::env::var_os("HAYPILE_COMPACTED").is_some() {
+        cluster.nodes.iter().for_each(await_compactions);
+    }
     if cluster.nodes[0].options.binary.is_some() {
         for at in 0..3 {
             let (longest, copies) = restart_under_load(&mut cluster, at, Server::terminate);
@@ -284,8 +296,9 @@ fn two_gigabytes_are_not_copied_and_no_client_waits_long() {
     for (what, at, stop, limit_ms) in stops.into_iter().chain([("kill", 0, Server::kill9 as _, 5_000)]) {
         cluster.must("rebalance --yes");
         // Otherwise the waits of the rebalancing would add to those of the stop.
-        eventually("it has ended", || cluster.tool("rebalance --plan").0.contains("is spread evenly"));
-        assert!(cluster.primary_slots(at).len() > 300);
+        eventually("each leads a third of both tables", || {
+            shares(&cluster.tool("status").0).iter().filter(|(_, own, _)| *own > 640).count() == 3
+        });
         let (longest, copies) = restart_under_load(&mut cluster, at, stop);
         println!("{what} of node {at}: the longest wait is {longest:.2?}, and {copies} copies are begun");
         failed.extend((copies > 0 || longest > Duration::from_millis(limit_ms)).then_some((what, at)));
