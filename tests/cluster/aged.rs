@@ -248,6 +248,7 @@ fn restart_under_load(cluster: &mut Cluster, at: usize, stop: fn(&mut Server)) -
     let before: u64 = others.iter().map(|other| full_copies(&cluster.nodes[*other])).sum();
     let longest = longest_wait(&others.map(|other| cluster.nodes[other].address()), || {
         stop(&mut cluster.nodes[at]);
+        eventually("others have its slots", || cluster.tool("status").1);
         take_writes(std::slice::from_ref(&cluster.nodes[others[0]]));
         cluster.nodes[at].options.binary = None;
         cluster.nodes[at].restart();
