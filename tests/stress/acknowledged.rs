@@ -10,21 +10,23 @@ use std::collections::BTreeMap;
 pub struct Acknowledged {
     /// By `table/slot/term`: the highest index.
     upto: BTreeMap<String, u64>,
-    /// The node, `table/slot/term`, and the first index that it has dropped.
-    truncated: Vec<(usize, String, u64)>,
+    /// The event, the node, `table/slot/term`, and the first index that it has dropped.
+    truncated: Vec<(usize, usize, String, u64)>,
 }
 
 impl Acknowledged {
-    pub fn note(&mut self, line: &str, node: usize) {
+    pub fn note(&mut self, line: &str, node: usize, event: usize) {
         for (term, index) in positions(line, "acknowledged: ") {
             let highest = self.upto.entry(term.into()).or_default();
             *highest = index.max(*highest);
         }
-        self.truncated.extend(positions(line, "truncated: ").map(|(term, from)| (node, term.into(), from)));
+        self.truncated
+            .extend(positions(line, "truncated: ").map(|(term, from)| (event, node, term.into(), from)));
     }
 
     pub fn check(&self, case: &Case) -> Option<String> {
-        self.truncated.iter().filter(|_| keeps_acknowledged(case)).find_map(|(node, term, from)| {
+        let first_lossy = first_lossy_event(case);
+        self.truncated.iter().filter(|(event, ..)| *event < first_lossy).find_map(|(_, node, term, from)| {
             let upto = self.upto.get(term).filter(|upto| *upto >= from)?;
             Some(format!(
                 "acknowledged records are truncated\nnode {node}, table/slot/term {term}, {from} to {upto}"
@@ -33,18 +35,24 @@ impl Acknowledged {
     }
 }
 
-/// Whether no episode may lose a write that a quorum has. See `Troubles::episode`.
-fn keeps_acknowledged(case: &Case) -> bool {
+/// The beginning of the first episode that may lose a write that a quorum has. See `Troubles::episode`.
+fn first_lossy_event(case: &Case) -> usize {
     let power_cuts_max = match case.setup {
-        _ if promises::safety(case) & REPLICATED == 0 => return false,
-        Setup::Cluster if case.has("always") => return true,
+        _ if promises::safety(case) & REPLICATED == 0 => return 0,
+        Setup::Cluster if case.has("always") => return usize::MAX,
         Setup::Cluster => promises::copies(case) - 2,
         Setup::Replicas => 0,
-        _ => return false,
+        _ => return 0,
     };
     let cuts_power = |event: &&Event| event.to_string().contains("power-cut");
-    let mut episodes = case.events.split(|event| matches!(event, Event::Fault(Fault::Compare)));
-    episodes.all(|events| events.iter().filter(cuts_power).count() <= power_cuts_max)
+    let mut first = 0;
+    for events in case.events.split_inclusive(|event| matches!(event, Event::Fault(Fault::Compare))) {
+        if events.iter().filter(cuts_power).count() > power_cuts_max {
+            return first;
+        }
+        first += events.len();
+    }
+    usize::MAX
 }
 
 /// The words `table/slot/term.index` behind this label, split at the dot.
@@ -61,12 +69,15 @@ fn only_records_after_the_acknowledged_ones_may_be_truncated() {
     let mut case = Case { setup: Setup::Replicas, settings, ..Case::default() };
     let check = |case: &Case, words: &str| {
         let mut seen = Acknowledged::default();
-        seen.note(&format!("truncated: {words}"), 1);
-        seen.note("acknowledged: 0/1/7.3 0/2/7.5", 0);
+        seen.note(&format!("truncated: {words}"), 1, 0);
+        seen.note("acknowledged: 0/1/7.3 0/2/7.5", 0, 0);
         seen.check(case)
     };
     assert_eq!(check(&case, "0/2/7.6 0/2/6.5"), None);
     assert!(check(&case, "0/2/7.5").is_some());
     case.events.push(Event::Fault(Fault::Order("power-cut 2".into())));
     assert_eq!(check(&case, "0/2/7.5"), None);
+    // A later episode excuses nothing.
+    case.events.insert(0, Event::Fault(Fault::Compare));
+    assert!(check(&case, "0/2/7.5").is_some());
 }

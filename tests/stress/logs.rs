@@ -43,7 +43,7 @@ impl Logs {
             self.failure.get_or_insert(format!("a node has {}", lines.join("\n")));
         }
         for line in text.lines() {
-            self.acknowledged.note(line, node);
+            self.acknowledged.note(line, node, event);
             if age::is_copied(line) {
                 self.copied.get_or_insert((event, line.into()));
             }
