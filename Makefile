@@ -134,7 +134,7 @@ stress sim: program check-tools
 # How soon the simulator finds past faults that are put back.
 yardstick: setup check-tools
 	@.ci/packages patch
-	@HAYPILE_SEED=$(SEED) HAYPILE_SECONDS=$(SECONDS) tests/stress/yardstick/run
+	@HAYPILE_SEED=$(SEED) HAYPILE_SECONDS=$(SECONDS) HAYPILE_SETUP=$(SETUP) tests/stress/yardstick/run
 
 # A million inputs for everything that reads bytes of others.
 fuzz: setup

@@ -40,7 +40,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use variables::{in_parallel, number, put_back, variable};
+use variables::{in_parallel, is_wanted, number, put_back, variable};
 
 /// A simulated run of this length must reach every `sometimes!`.
 const LONG_RUN: Duration = Duration::from_secs(7200);
@@ -146,9 +146,7 @@ fn fresh_seeds() {
     };
     let try_seed = |seed: u64| {
         let case = Case { put_back: put_back(), ..search.case(seed) };
-        let is_wanted =
-            |name: &str| name.eq_ignore_ascii_case(&format!("{:?}", case.setup)) || case.has(name);
-        if variable("HAYPILE_SETUP").is_some_and(|name| !is_wanted(&name)) {
+        if !is_wanted(&case) {
             return;
         }
         let report = run(&case);

@@ -1,11 +1,19 @@
 //! What `make` tells a search.
 
+use crate::case::Case;
+
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
 pub fn number(name: &str) -> Option<u64> {
     variable(name).map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
+}
+
+/// Whether a case has the setup or the setting that the search is restricted to, if any.
+pub fn is_wanted(case: &Case) -> bool {
+    let has = |name: String| name.eq_ignore_ascii_case(&format!("{:?}", case.setup)) || case.has(&name);
+    variable("HAYPILE_SETUP").is_none_or(has)
 }
 
 /// For `Case::put_back`.

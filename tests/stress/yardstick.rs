@@ -5,7 +5,7 @@
 use crate::case::Case;
 use crate::run::{Report, run};
 use crate::search::Search;
-use crate::variables::{in_parallel, number, put_back, variable};
+use crate::variables::{in_parallel, is_wanted, number, put_back, variable};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -113,6 +113,9 @@ fn past_faults() {
     let try_seed = |seed: u64| {
         let began = Instant::now();
         let case = Case { put_back: hidden(), ..search.case(seed) };
+        if !is_wanted(&case) {
+            return;
+        }
         let report = run(&case);
         progress.lock().unwrap().searched += began.elapsed();
         let name = format!("seed {seed} ({:?})", case.setup);
