@@ -16,6 +16,7 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::Duration;
 
 pub const KINDS: [&str; 5] = ["go-back", "lose-tail", "fill", "stutter", "crowd"];
+pub const STALE: [&str; 2] = ["go-back", "lose-tail"];
 const BLOCK: usize = 4096;
 
 /// Begins a case with an episode in which one node has this fault. A second fault could lose writes, so it has no other.
@@ -34,7 +35,7 @@ pub fn add(case: &mut Case, kind: &str, rng: &mut StdRng) {
         }
         _ => unreachable!("{kind}"),
     };
-    if ["go-back", "lose-tail"].contains(&kind) {
+    if STALE.contains(&kind) {
         if kind == "go-back" && rng.random_bool(0.3) {
             faults.extend(faults_of("move", node, nodes, rng).into_iter().chain([Fault::Wait(3_000)]));
         }

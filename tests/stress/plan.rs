@@ -149,7 +149,13 @@ fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
         case.settings.push("cache".into());
     } else {
         let count = rng.random_range(0..=2);
-        for kind in bad_nodes::KINDS.choose_multiple(rng, count) {
+        let mut kinds: Vec<&str> = bad_nodes::KINDS.choose_multiple(rng, count).copied().collect();
+        // Only these promise to lose nothing through a stale node.
+        let is_safe = case.has("--cluster-consistency=majority") && promises::copies(case) == 3;
+        if is_safe && !kinds.iter().any(|kind| bad_nodes::STALE.contains(kind)) {
+            kinds.extend(bad_nodes::STALE.choose(rng));
+        }
+        for kind in kinds {
             bad_nodes::add(case, kind, rng);
         }
     }
