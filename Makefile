@@ -107,7 +107,7 @@ SLOW = test(/^($(shell awk '!/^[^a-z]/ && $(1)' .config/slow-tests | paste -sd '
 # All other tests, against the release build.
 second-stage: build test-tools loom
 	@echo "share $(SHARE) of $(SHARES) of the long tests" >&2
-	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile share --run-ignored only --partition hash:$(SHARE)/$(SHARES)
+	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile share --run-ignored only --partition hash:$(SHARE)/$(SHARES) --no-tests warn
 	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile first --ignore-default-filter \
 		-E 'not default() - $(call SLOW,NR % 8 != $(SHARE) % 8)'
 
