@@ -5,7 +5,7 @@
 use super::balance::is_balanced;
 use haypile_tests::args;
 use haypile_tests::disks::{SmallDisk, Writers, assert_kept};
-use haypile_tests::filling::{each, fill, noise};
+use haypile_tests::filling::{each, existing, fill, noise};
 use haypile_tests::harness::{Options, Server};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, eventually, metrics, take_writes};
@@ -83,6 +83,26 @@ fn slots_that_refuse_writes_are_not_called_served() {
     let (status, is_served) = cluster.tool("status");
     assert!(!is_served && status.contains(" takes no writes now"), "{status}");
     let deleted = each(&mut cluster.nodes[1].client(), 0..300, |key| args!["DEL", format!("key{key}")]);
+    assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+}
+
+#[test]
+fn reads_and_deletions_of_an_async_table_go_on_when_all_disks_are_full() {
+    let Some(disks) = (0..3).map(|_| SmallDisk::mount(400, 1)).collect::<Option<Vec<_>>>() else { return };
+    let cluster = on_disks(&["--cluster-consistency", "async"], &disks);
+    let mut client = cluster.nodes[1].client();
+    fill(&mut client, "key", 0..300, 100, &[]);
+    disks.iter().for_each(SmallDisk::fill);
+    (0..3).for_each(|node| write_until_full(&cluster, node));
+    let primaries = || Vec::from_iter((0..3).map(|node| cluster.primary_slots(node)));
+    // Longer than a hand-over takes to begin.
+    sleep(Duration::from_secs(5));
+    let before = primaries();
+    sleep(Duration::from_secs(5));
+    assert_eq!(primaries(), before);
+    assert!(!cluster.tool("status").1);
+    assert_eq!(existing(&mut client, "key", 0..300), 300);
+    let deleted = each(&mut client, 0..300, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
 }
 
