@@ -140,6 +140,8 @@ fn ring_without_power(count: usize) -> Vec<Server> {
         on_disk.push(OnDisk::of(node).0.remove(at));
         write_to_both(node, &[&format!("SET {key} confirmed")]);
     }
+    // A node that sees its replica leave syncs its log, and then rightly asks that replica for nothing.
+    nodes.iter().for_each(|node| node.signal("STOP"));
     nodes.iter_mut().for_each(Server::kill9);
     for (node, (dir, before)) in nodes.iter().zip(&on_disk) {
         put_back(dir, before);
