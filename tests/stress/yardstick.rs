@@ -113,11 +113,10 @@ fn past_faults() {
     let try_seed = |seed: u64| {
         let began = Instant::now();
         let case = Case { put_back: hidden(), ..search.case(seed) };
-        if !is_wanted(&case) {
-            return;
-        }
-        let report = run(&case);
+        let report = is_wanted(&case).then(|| run(&case));
+        // Skipped seeds count too, or a setup that no case has would never end.
         progress.lock().unwrap().searched += began.elapsed();
+        let Some(report) = report else { return };
         let name = format!("seed {seed} ({:?})", case.setup);
         if variable("HAYPILE_VERBOSE").is_some() {
             println!("{name}: {:.1?}, {}", began.elapsed(), report.trace);
