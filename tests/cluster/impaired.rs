@@ -190,6 +190,14 @@ const BLOCKED_CORES: &str = r#"
     }
 "#;
 
+const SLOW_READS: &str = r#"
+    ssize_t pread(int file, void *into, size_t bytes, off_t at) {
+        if (is_slow()) usleep(200000);
+        return syscall(SYS_pread64, file, into, bytes, at);
+    }
+    ssize_t pread64(int, void *, size_t, off_t) __attribute__((alias("pread")));
+"#;
+
 fn hands_over_when_slow(source: &str, appendfsync: &'static str) {
     let dir = tempfile::tempdir().unwrap();
     let (_library, under) = preload(&(IS_SLOW.replace("SLOW", dir.path().to_str().unwrap()) + source));
@@ -215,6 +223,27 @@ fn a_primary_whose_clients_wait_for_its_disk_hands_over() {
 #[test]
 fn a_primary_whose_core_keeps_blocking_hands_over() {
     hands_over_when_slow(BLOCKED_CORES, "everysec");
+}
+
+/// A read for each slot would take over half a minute.
+#[test]
+fn slots_are_taken_over_without_reading_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_library, under) = preload(&(IS_SLOW.replace("SLOW", dir.path().to_str().unwrap()) + SLOW_READS));
+    let mut cluster = Cluster::start(3, &Options { under, ..Options::shards(1).measured() });
+    // More than the memtables hold.
+    fill(&mut cluster.nodes[0].client(), "key", 0..50_000, 2_000, &[]);
+    // One of the next primaries has seen the writes, and the other finds them at its start.
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].restart();
+    eventually("it has caught up", || admin_page(&cluster.nodes[1], "/readyz?cluster").contains(" 200 OK"));
+    for node in &cluster.nodes[1..] {
+        std::fs::write(dir.path().join(node.pid().to_string()), "").unwrap();
+    }
+    let began = Instant::now();
+    cluster.nodes[0].terminate();
+    take_writes(&cluster.nodes[1..]);
+    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
 /// Acknowledged writes per second.

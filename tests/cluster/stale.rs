@@ -96,6 +96,32 @@ fn a_stale_node_and_a_lagging_one_wait_for_the_third_which_starts_later() {
 }
 
 #[test]
+fn slots_of_a_stale_primary_stay_down_without_the_third_copy_and_status_names_the_way_out() {
+    let mut cluster = safest_cluster();
+    let older = snapshot(&cluster.nodes[0]);
+    // The second node must have these, because the third one does not come back.
+    cluster.nodes[2].kill9();
+    take_writes(&cluster.nodes[..2]);
+    fill(&mut cluster.nodes[1].client(), "late", 0..KEYS, 20, &[]);
+    cluster.nodes[..2].iter_mut().for_each(Server::kill9);
+    put_back(&cluster.nodes[0], older);
+    cluster.nodes[..2].iter_mut().for_each(Server::restart);
+    let mut status = (String::new(), true);
+    eventually("it knows of its loss", || {
+        status = cluster.tool("status");
+        status.0.contains("has lost records")
+    });
+    assert!(!status.1 && status.0.contains("run `haypile cluster elect`"), "{}", status.0);
+    eventually("the loss is accepted", || {
+        cluster.tool("elect --accept-loss --yes");
+        cluster.tool("status").1
+    });
+    take_writes(&cluster.nodes[..2]);
+    let mut client = cluster.nodes[0].client();
+    assert_eq!(["early", "late"].map(|prefix| existing(&mut client, prefix, 0..KEYS)), [KEYS; 2]);
+}
+
+#[test]
 fn two_nodes_that_restart_go_on_without_a_third_that_stays_away() {
     let mut cluster = safest_cluster();
     cluster.nodes.iter_mut().for_each(Server::kill9);

@@ -71,7 +71,10 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         return Ok(ExitCode::FAILURE);
     }
     if accept_loss(&map, &votes, options.begin_empty, (0, 0)).is_empty() {
-        println!("\nno copy of these slots answers: with --begin-empty they begin anew");
+        match votes.is_empty() {
+            true => println!("\nno node answers, so none can take these slots: start one first"),
+            false => println!("\nno copy of these slots answers: with --begin-empty they begin anew"),
+        }
         return Ok(ExitCode::FAILURE);
     }
     if !is_confirmed(options.yes, WARNING)? {
@@ -208,7 +211,8 @@ fn may_begin<'e>(options: &Options, nodes: impl Iterator<Item = &'e Entry>) -> R
         println!("\nNo node has slots {}, so their keys are missing.", set::shown_all(&missing));
         if !options.begin_empty {
             println!(
-                "nothing is changed: restore the backups of more nodes, or give these keys up with --begin-empty"
+                "nothing is changed: restore the backups of more nodes, or give these keys up with --accept-loss \
+                 --begin-empty"
             );
             return Ok(false);
         }

@@ -47,14 +47,14 @@ pub async fn run(cluster: Rc<Cluster>) {
         let all = set::of(recent.iter().flat_map(set::each));
         let (of_async, unserved) = all.into_iter().partition(|(table, _)| cluster.is_async(*table));
         cluster.moves.changes.replicas.set_without_majority(of_async);
-        if requests == *cluster.copied_apart.borrow() && unserved == cluster.roles.awaiting_copies() {
+        if requests == *cluster.copy_requests.borrow() && unserved == cluster.roles.awaiting_copies() {
             continue;
         }
         tracing::info!(
             slots = set::shown_all(&unserved),
             "the slots that are not served until they are copied"
         );
-        cluster.copied_apart.replace(requests);
+        cluster.copy_requests.replace(requests);
         cluster.roles.await_copies(unserved);
         if let Err(why) = cluster.align().await {
             tracing::warn!(why, "this node does not do yet what the cluster's map says");
@@ -73,7 +73,7 @@ pub fn apart(cluster: &Cluster) -> TableSlots {
 /// What `cluster status` says.
 pub fn shown(cluster: &Cluster) -> Vec<String> {
     let nodes: Vec<String> =
-        cluster.copied_apart.borrow().keys().map(|node| cluster.address_of(node)).collect();
+        cluster.copy_requests.borrow().keys().map(|node| cluster.address_of(node)).collect();
     let line = |(slots, what): (&TableSlots, &str)| {
         let (shown, nodes) = (set::shown_all(slots), nodes.join(" and "));
         (!slots.is_empty() && !nodes.is_empty())
@@ -141,7 +141,7 @@ impl Primary<'_> {
             let goes_on = self.may_finish(node) && self.needs(node, &led, &rest);
             (goes_on && !rest.is_empty()).then(|| (node.clone(), rest))
         };
-        self.cluster.copied_apart.borrow().iter().filter_map(rest).collect()
+        self.cluster.copy_requests.borrow().iter().filter_map(rest).collect()
     }
 
     /// The full syncs of members for which writes to other slots wait.

@@ -80,7 +80,7 @@ async fn send_heartbeat(
     }
     let there = link.as_mut().expect("it has just been made");
     let (sent_ms, mut heartbeat) = (boot_ms(), cluster.heartbeat());
-    heartbeat.copy_apart = cluster.copied_apart.borrow().get(to).cloned().unwrap_or_default();
+    heartbeat.copy_apart = cluster.copy_requests.borrow().get(to).cloned().unwrap_or_default();
     // Go by recent heartbeats only. Otherwise a node whose heartbeats do not arrive would be sent the same
     // map for ever.
     let is_behind = |said: &Heartbeat| said.from == to && (1..heartbeat.epoch).contains(&said.epoch);

@@ -137,7 +137,7 @@ pub struct Cluster {
     unserved: RefCell<TableSlots>,
     /// Slots that are paused while their new replica groups are written to the registry.
     giving: RefCell<TableSlots>,
-    copied_apart: RefCell<full_syncs::Requests>,
+    copy_requests: RefCell<full_syncs::Requests>,
     disk: Cell<Disk>,
     uses: RefCell<Uses>,
     /// The free space and the slot sizes that this node reports to the registry. None before the first
@@ -200,7 +200,7 @@ impl Cluster {
             lapsed: RefCell::default(),
             unserved: RefCell::default(),
             giving: RefCell::default(),
-            copied_apart: RefCell::default(),
+            copy_requests: RefCell::default(),
             disk: Cell::default(),
             uses: RefCell::default(),
             space: RefCell::default(),
@@ -509,7 +509,7 @@ impl Cluster {
         self.renew();
         let has_new_layout = self.restricted() != *self.moves.changes.restricted.borrow();
         let has_new_roles = self.wanted() != *self.roles.assigned();
-        let has_new_links = !self.roles.copies_apart(&full_syncs::apart(self));
+        let has_new_links = !self.roles.would_keep_links(&full_syncs::apart(self));
         if has_new_roles || has_new_links || has_new_layout || self.new_address().is_some() {
             self.align_after_others().await?;
         }

@@ -114,7 +114,10 @@ pub fn shown(cluster: &Cluster) -> Option<String> {
     let (slots, own) = (unconfirmed(cluster), cluster.address());
     let why = match given_up(cluster).is_empty() {
         true => "has restarted, and waits for their other copies: start any node that does not answer",
-        false => "has lost records of them: they wait for an election",
+        false => {
+            "has lost records of them, and they wait for an election: start any node that does not answer, or if it is \
+             lost, run `haypile cluster elect`"
+        }
     };
     (!slots.is_empty()).then(|| format!("slots {} are not served: {own} {why}", set::shown_all(&slots)))
 }

@@ -176,7 +176,7 @@ impl Roles {
     }
 
     /// Whether `copy_apart` with these slots would leave all links as they are.
-    pub fn copies_apart(&self, slots: &TableSlots) -> bool {
+    pub fn would_keep_links(&self, slots: &TableSlots) -> bool {
         let apart = self.apart.borrow();
         let is_same = |replicated| set::common(replicated, slots) == set::common(replicated, &apart);
         *slots == *apart || self.assigned().replicated().values().all(is_same)

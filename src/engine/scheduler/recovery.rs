@@ -20,6 +20,7 @@ use crate::routing::placement::Placement;
 use crate::shard::data::Data;
 use crate::shard::encoded::ShardWork;
 use crate::shard::flush_space::{FlushSpace, SpaceFound};
+use crate::shard::record_index::RecordIndex;
 use crate::shard::slot_table::{SlotTable, Terms};
 use crate::shard::stable::{StableLsn, StableLsns};
 use crate::shard::state::Shard;
@@ -494,6 +495,8 @@ pub fn replay(
     data.slots.place(&plan.placement, id);
     if plan.in_cluster {
         data.slots.count_terms(Terms::NewOfSlot);
+        let generations = data.slots.generations();
+        data.slots.records = Some(RecordIndex::search(&data.reader(generations.clone()), &generations));
     }
     let mut shard = Shard::new(id, data, writer, stable, fsync, plan.flush_space);
     // Missing participant records are only buffered here, and written in the first turn, when all logs have been

@@ -521,6 +521,7 @@ impl ShardReplication {
             return None;
         }
         for row in entries.iter().filter(|entry| !entry.element) {
+            shard.data.slots.note_row(copying.incarnation, &row.key, true);
             copying.rows += 1;
             copying.expiring_rows += i64::from(matches!(Row::decode_head(&row.value), Ok((_, Some(_)))));
         }

@@ -428,6 +428,7 @@ impl Data {
         };
         let before = self.hot.write_row(name, written, row, lsn, (now_ms / 1000) as u32);
         self.deletions += before.deletions;
+        self.slots.note_row(generation, &last.name, row.is_some());
         if self.watches.has(last.table, &last.name) {
             let known = if let KnownRow::Row(row) = &before.row { Some(row) } else { None };
             let had_ended = row.is_none() && known.is_some_and(|row| row.expired(now_ms));

@@ -24,6 +24,7 @@ pub mod keyset;
 pub mod latch;
 mod memtable_expiry;
 pub mod ready_keys;
+pub(crate) mod record_index;
 pub(crate) mod resident_limit;
 mod runs;
 pub(crate) mod slot_count;

@@ -4,6 +4,7 @@
 //! position is the index and term of the slot's last record. The table is changed only by records that are in the log,
 //! and is written to RocksDB with each flush.
 
+use super::record_index::RecordIndex;
 use crate::routing::placement::Placement;
 use crate::routing::topology::LAST_MAP_TICKET;
 use haypile_base::invariant;
@@ -11,6 +12,7 @@ use haypile_base::knobs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::{Touch, renewed_term};
 use haypile_storage::store::effects::{Adopted, SlotRange, SlotWide};
+use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::{Generation, SlotCounts, SlotEntry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::Ordering;
@@ -70,6 +72,8 @@ pub struct SlotTable {
     reserved: FxHashSet<Generation>,
     /// By slot: the placement puts it on this shard. Data of other slots is hidden.
     placed: Box<[bool]>,
+    /// In a cluster: the records of distributed transactions in all generations that are used or reserved.
+    pub(crate) records: Option<RecordIndex>,
     /// How often tables were swapped since the start.
     pub(crate) swaps: u64,
     /// While `knobs::are_on`: the ticket of a map, and the slots of which the core has confirmed with it that no command
@@ -89,6 +93,7 @@ impl SlotTable {
             garbage: Vec::new(),
             reserved: FxHashSet::default(),
             placed: vec![true; usize::from(slots_per_table)].into(),
+            records: None,
             swaps: 0,
             drained: Default::default(),
         }
@@ -405,7 +410,18 @@ impl SlotTable {
     }
 
     pub fn take_garbage(&mut self) -> Vec<Generation> {
+        self.records.iter_mut().for_each(|records| records.forget(&self.garbage));
         std::mem::take(&mut self.garbage)
+    }
+
+    /// Must be called for every row that is stored or deleted, also in the files of a copy.
+    #[inline]
+    pub(crate) fn note_row(&mut self, generation: Generation, name: &[u8], exists: bool) {
+        if is_record(name)
+            && let Some(records) = &mut self.records
+        {
+            records.note(generation, name, exists);
+        }
     }
 
     fn entry(&mut self, table: TableId, slot: Slot) -> &mut SlotState {

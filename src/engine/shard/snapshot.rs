@@ -2,6 +2,7 @@
 //! never writes to the shard.
 
 use super::data::Data;
+use super::record_index::{NamedRows, RecordIndex};
 use super::slot_table::{NONE, SlotTable};
 use super::watches::Changes;
 use bytes::Bytes;
@@ -81,14 +82,13 @@ pub struct SlotSnapshot {
     /// The estimated number of keys of each table, for jobs that may read all tables.
     keys: FxHashMap<TableId, u64>,
     few: SmallVec<[(TableId, Slot, Generation, u64); 4]>,
+    records: Option<RecordIndex>,
     /// The last changes of watched keys.
     pub changes: Changes,
 }
 
 /// For up to this many keys a job gets copies of their slots; for more, copies of entire tables.
 pub const FEW_KEYS_MAX: usize = 64;
-
-type NamedRows = Vec<(Bytes, Row)>;
 
 impl SlotSnapshot {
     pub fn of(slots: &SlotTable, keys: impl ExactSizeIterator<Item = (TableId, Slot)>) -> SlotSnapshot {
@@ -117,7 +117,7 @@ impl SlotSnapshot {
     pub fn of_all(slots: &SlotTable) -> SlotSnapshot {
         let keys = slots.all_tables().map(|table| (table, slots.keys(table))).collect();
         let tables = slots.all_tables().map(|table| (table, slots.generations_and_indexes(table))).collect();
-        SlotSnapshot { tables, keys, ..SlotSnapshot::default() }
+        SlotSnapshot { tables, keys, records: slots.records.clone(), ..SlotSnapshot::default() }
     }
 
     /// The generations that the job may read.
@@ -151,7 +151,10 @@ impl SlotSnapshot {
         });
         let meant =
             all.filter(move |(table, slot, generation)| *generation != NONE && is_meant(*table, *slot));
-        meant.map(|(table, slot, generation)| (table, slot, view.transaction_records(generation)))
+        meant.map(|(table, slot, generation)| match &self.records {
+            Some(index) => (table, slot, index.read(view, generation)),
+            None => (table, slot, view.transaction_records(generation)),
+        })
     }
 
     /// The effects that store the decisions among `transaction_records` again. They must outlive FLUSHDB: a

@@ -82,7 +82,7 @@ impl DataDir {
         let refused = |why: String| Fault::new("data_dirs", why);
         check_apart(dirs, &[path.to_owned()]).map_err(refused)?;
         fs::create_dir_all(path).map_err(|error| fault("making the data directory", &explained(error)))?;
-        let lock = lock(path)?;
+        let lock = lock_or(path, "starting", "stop it or choose another --data-dir")?;
         // An earlier process may have ended between renaming a file and syncing the directory.
         sync_dir(path).map_err(|error| fault("syncing it", &error))?;
         let file = path.join("haypile.id");
@@ -321,15 +321,20 @@ fn at(path: &Path, doing: &str, why: &dyn std::fmt::Display) -> Fault {
     Fault::new(format!("{doing} in {}", path.display()), why)
 }
 
+/// For the tools, most of which have no flag `--data-dir`.
 fn lock(path: &Path) -> Result<File, Fault> {
+    lock_or(path, "taking the lock", "stop it first")
+}
+
+fn lock_or(path: &Path, doing: &str, way_out: &str) -> Result<File, Fault> {
     let lock = OpenOptions::new()
         .create(true)
         .truncate(false)
         .write(true)
         .open(path.join("lock"))
         .map_err(|error| at(path, "opening the lock file", &explained(error)))?;
-    let used = "another server uses this data directory; stop it or choose another --data-dir";
-    lock.try_lock().map_err(|_| at(path, "starting", &used))?;
+    let used = format!("another server uses this data directory; {way_out}");
+    lock.try_lock().map_err(|_| at(path, doing, &used))?;
     Ok(lock)
 }
 
@@ -465,6 +470,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = DataDir::open(dir.path(), WANTED).unwrap();
         assert!(refused(dir.path(), WANTED).contains("another server uses this data directory"));
+        let of_tool = DataDir::forget_replicas(dir.path()).unwrap_err().to_string();
+        assert!(of_tool.contains("stop it first") && !of_tool.contains("--data-dir"), "{of_tool}");
         let identity = first.identity.clone();
         assert_eq!((identity.shards, identity.id.len()), (2, 40));
         drop(first);
