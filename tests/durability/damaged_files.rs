@@ -1,7 +1,9 @@
 //! Bad blocks in data files: no reply is wrong, all else goes on, and a copy or the operator ends the damage.
 
 use haypile_tests::args;
-use haypile_tests::damage::{data_files, flip_bit, flip_in, noise, scrub, status, wait_until_healed};
+use haypile_tests::damage::{
+    await_no_compaction, data_files, flip_bit, flip_found, flip_in, noise, scrub, status, wait_until_healed,
+};
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::{assert_same, caught_up, eventually, info, replicate};
 use std::ops::Range;
@@ -417,8 +419,10 @@ fn flip_in_all_families(place: fn(&[u8]) -> Option<u64>) -> usize {
         assert!(errors.iter().all(|error| error.contains("checksum")), "{errors:?}");
         errors.len() + failing(&server, 0..KEYS).len()
     };
+    // Otherwise the damage could vanish with the files that a compaction has already read.
+    await_no_compaction(&server);
     for path in data_files(&server) {
-        fs::read(&path).ok().and_then(|file| place(&file)).into_iter().for_each(|at| flip_bit(&path, at));
+        flip_found(&path, place);
     }
     thread::scope(|scope| {
         scope.spawn(|| scrub(&server));

@@ -3,6 +3,7 @@
 use crate::harness::{Server, Value};
 use crate::nodes::eventually;
 use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -24,14 +25,43 @@ pub fn flip_bit(path: &Path, offset: u64) {
     file.sync_all().unwrap();
 }
 
+/// Flips a bit at the offset that `place` finds in the content of a file. False if it finds none, or if a compaction has
+/// deleted the file.
+pub fn flip_found(path: &Path, place: impl Fn(&[u8]) -> Option<u64>) -> bool {
+    let opened = File::options().read(true).write(true).open(path);
+    if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return false;
+    }
+    let (mut file, mut content) = (opened.unwrap(), Vec::new());
+    file.read_to_end(&mut content).unwrap();
+    let Some(offset) = place(&content) else { return false };
+    file.write_all_at(&[content[offset as usize] ^ 0x10], offset).unwrap();
+    file.sync_all().unwrap();
+    true
+}
+
+/// Waits until no compaction runs. A start often begins one, which replaces the files that the node has stopped with.
+pub fn await_no_compaction(server: &Server) {
+    eventually("no compaction runs", || server.client().info_text().contains("is_compact:No"));
+}
+
 /// Flips a bit wherever a data file has these bytes, which must not compress. Returns in how many files.
 pub fn flip_in(server: &Server, bytes: &[u8]) -> usize {
-    let flip = |path: &PathBuf| {
-        let at = fs::read(path).ok()?.windows(bytes.len()).position(|found| found == bytes)?;
-        flip_bit(path, at as u64);
-        Some(())
-    };
-    data_files(server).iter().filter_map(flip).count()
+    let place = |file: &[u8]| file.windows(bytes.len()).position(|found| found == bytes).map(|at| at as u64);
+    let flip = |files: &[PathBuf]| files.iter().filter(|path| flip_found(path, place)).count();
+    if !server.answers() {
+        return flip(&data_files(server));
+    }
+    // A compaction that has read the block before the flip writes it to a new file intact, so that one needs a flip too.
+    let mut flipped = 0;
+    eventually("the damaged files stay", || {
+        await_no_compaction(server);
+        let files = data_files(server);
+        flipped += flip(&files);
+        await_no_compaction(server);
+        data_files(server) == files
+    });
+    flipped
 }
 
 /// Bytes that do not compress.

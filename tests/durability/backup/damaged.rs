@@ -3,7 +3,7 @@
 use super::archive::{archived, archiving, now_ms};
 use super::other_files::make_old;
 use super::*;
-use haypile_tests::damage::{flip_bit, noise, scrub, status};
+use haypile_tests::damage::{await_no_compaction, flip_bit, noise, scrub, status};
 use std::ops::Range;
 
 pub fn value(key: u64) -> Vec<u8> {
@@ -55,11 +55,13 @@ pub fn wait_until_contained(server: &Server) {
     });
 }
 
-/// A node reads small files when it starts, and would find the damage before the backup does.
+/// A node reads small files when it starts, and would find the damage before the backup does. A compaction would take
+/// the damage away with the file.
 fn restart_and_settle(server: &mut Server) {
     server.restart();
     contents(server);
     scrub(server);
+    await_no_compaction(server);
 }
 
 fn save_fails(server: &Server, why: &str) {
