@@ -2,7 +2,7 @@
 //!
 //! Looks for: slots that stay with such a node, or are passed around; a status that calls them served; waits that add up.
 
-use super::balance::is_balanced;
+use super::balance::{is_balanced, shares};
 use haypile_tests::args;
 use haypile_tests::disks::{SmallDisk, Writers, assert_kept};
 use haypile_tests::filling::{each, existing, fill, noise};
@@ -48,6 +48,15 @@ fn write_until_full(cluster: &Cluster, node: usize) {
     });
 }
 
+/// Waits until the other nodes have all slots of the first one. A status that has failed names no slots of any node.
+fn await_handed_over(cluster: &Cluster) {
+    let first = cluster.nodes[0].address().to_string();
+    eventually("it has handed over", || {
+        let others = shares(&cluster.tool("status").0).into_iter().filter(|(address, ..)| *address != first);
+        others.map(|(_, own, _)| own).sum::<usize>() == 1024
+    });
+}
+
 #[test]
 fn a_primary_with_a_full_disk_hands_over_until_it_has_room() {
     let Some(disk) = SmallDisk::mount(400, 1) else { return };
@@ -58,7 +67,7 @@ fn a_primary_with_a_full_disk_hands_over_until_it_has_room() {
     disk.fill();
     write_until_full(&cluster, 0);
     let began = Instant::now();
-    eventually("it has handed over", || cluster.primary_slots(0).is_empty());
+    await_handed_over(&cluster);
     println!("it has handed over after {:.1?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(15));
     fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
@@ -147,6 +156,8 @@ fn a_primary_that_keeps_stalling_hands_over_and_loses_no_write() {
                 && metrics(&cluster.nodes[2])
                     .contains(&format!("haypile_node_stalling{{node=\"{address}\"}} 1"))
         });
+        // Slots whose copies lag follow in a later step.
+        await_handed_over(&cluster);
         writers.await_more(1_000);
         assert!(cluster.primary_slots(0).is_empty(), "the rebalancing gives it none");
     });
@@ -207,7 +218,7 @@ fn hands_over_when_slow(source: &str, appendfsync: &'static str) {
     writers.await_more(100);
     std::fs::write(&slow, "").unwrap();
     let began = Instant::now();
-    eventually("it has handed over", || cluster.primary_slots(0).is_empty());
+    await_handed_over(&cluster);
     println!("it has handed over after {:.1?}", began.elapsed());
     writers.await_more(500);
     assert!(cluster.tool("status").0.contains(&format!("{} keeps stalling", cluster.nodes[0].address())));
