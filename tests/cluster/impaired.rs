@@ -221,7 +221,9 @@ fn hands_over_when_slow(source: &str, appendfsync: &'static str) {
     await_handed_over(&cluster);
     println!("it has handed over after {:.1?}", began.elapsed());
     writers.await_more(500);
-    assert!(cluster.tool("status").0.contains(&format!("{} keeps stalling", cluster.nodes[0].address())));
+    // Only the slow node itself can tell, and the status gives it two seconds.
+    let named = format!("{} keeps stalling", cluster.nodes[0].address());
+    eventually("status names it", || cluster.tool("status").0.contains(&named));
     std::fs::remove_file(slow).unwrap();
     assert_kept(&cluster.nodes[1], &writers.stop());
 }
