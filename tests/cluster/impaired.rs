@@ -320,8 +320,11 @@ fn without_a_majority_a_pipeline_waits_about_as_long_as_one_command() {
     for (signal, wait_s) in [("KILL", 12), ("STOP", 25)] {
         let cluster = Cluster::three(&[]);
         cluster.nodes[1..].iter().for_each(|node| node.signal(signal));
+        // Until the others count as silent, the page may show reports from before the nodes had their first lease.
         eventually("its lease has ended", || {
-            admin_page(&cluster.nodes[0], "/api/now").contains("does not serve")
+            let page = admin_page(&cluster.nodes[0], "/api/now");
+            let is_silent = |node: &Server| page.contains(&format!("Node {} is silent.", node.address()));
+            page.contains("does not serve") && cluster.nodes[1..].iter().all(is_silent)
         });
         let command = |n: usize| match n % 10 {
             9 => args!["MSET", "a", "v", "b", "v", "c", "v", "d", "v"],
