@@ -27,6 +27,12 @@ fn with_cache() -> Cluster {
     cluster
 }
 
+/// The last node may have led the registry, and a tool waits only three seconds for the next leader.
+fn kill_last_node(cluster: &mut Cluster) {
+    cluster.nodes[2].kill9();
+    eventually("the registry answers", || cluster.tool("status").0.contains("): the primary of "));
+}
+
 /// Waits until the archive has a moment after this call, of which `backup verify` says this.
 fn await_verdict(place: &str, words: &str) {
     let began = now();
@@ -41,7 +47,7 @@ fn a_backup_goes_on_without_a_table_whose_only_copy_is_down() {
     let (mut cluster, (_dir, place)) = (with_cache(), location());
     let whole = backup(&cluster, &place);
     fill(&mut cluster.nodes[0].client(), 200, 10);
-    cluster.nodes[2].kill9();
+    kill_last_node(&mut cluster);
     refused(cluster.tool(&format!("backup {place} --keep 1")), "not complete: it lacks the table cache");
     assert!(cluster.tool("status").0.contains("it lacks the table cache"));
     let listed = cluster.must(&format!("backup --list {place}"));
@@ -140,7 +146,7 @@ fn a_table_that_is_skipped_is_neither_read_nor_waited_for() {
     cluster.must(&format!(
         "config set cluster_backup_skip_tables cache,gone cluster_archive {archive} cluster_archive_seconds 1"
     ));
-    cluster.nodes[2].kill9();
+    kill_last_node(&mut cluster);
     assert!(cluster.must(&format!("backup {place}")).contains("it has no keys of the table cache"));
     assert!(stored_bytes(dir.path()) < 100_000);
     await_verdict(&archive, "with 100 keys, but without the table cache\n");
