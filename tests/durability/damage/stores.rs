@@ -48,6 +48,8 @@ fn with_replica() -> (Server, Server) {
     replica.options =
         replica.options.clone().with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
     write(&primary, "key");
+    // Only a confirmed write tells that the primary has listed the replica, and so will ask it after a restart.
+    set_confirmed(&primary, "{low}", "key");
     eventually("it follows", || caught_up(&replica, &primary));
     (primary, replica)
 }
