@@ -102,6 +102,7 @@ fn sharded_nodes() -> (Server, Server) {
 #[test]
 fn a_primary_in_sharding_mode_recovers_from_a_replica_that_has_restarted_too() {
     let (mut primary, mut replica) = sharded_nodes();
+    eventually("it knows that its copy is whole", || replica.data_dir().join("copied").exists());
     let is_flushed = |line: &&str| line.contains("persisted_lsn=") && !line.contains("persisted_lsn=0,");
     eventually("both shards are flushed", || {
         primary.client().info_text().lines().filter(is_flushed).count() == 2
