@@ -90,6 +90,43 @@ fn a_primary_that_an_operator_names_replaces_what_is_here_if_it_was_ever_written
     eventually("it follows", || caught_up(&replica, &primary));
 }
 
+/// A primary, and a replica that was killed as it began to replace unrelated data by the primary's.
+fn interrupted_full_sync() -> (Server, Server) {
+    let (primary, mut replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(2)));
+    write(&replica, "old", KEYS);
+    // These slots have data on both nodes, so the limit on the rate holds their copy back.
+    write(&primary, "old", KEYS);
+    write(&primary, "new", 20);
+    assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    replicate(&replica, &primary);
+    eventually("it copies", || replica.client().ask("GET old7").error_text().starts_with("LOADING"));
+    replica.kill9();
+    assert_eq!(primary.client().ask("CONFIG SET copy-bytes-per-second 0"), Value::ok());
+    (primary, replica)
+}
+
+fn follows_after_restart(replica: &mut Server) -> bool {
+    replica.restart();
+    eventually("it has met its primary", || is_up(replica) || info_text(replica).contains(REFUSED));
+    is_up(replica)
+}
+
+#[test]
+fn a_full_sync_that_replaces_unrelated_data_goes_on_after_a_restart() {
+    let (primary, mut replica) = interrupted_full_sync();
+    assert!(follows_after_restart(&mut replica), "{}", replica.log_tail());
+    assert_same(&replica, &primary);
+    assert!(!replica.data_dir().join("accepted").exists(), "the verdict ends with the full sync");
+}
+
+#[test]
+fn an_interrupted_full_sync_does_not_go_on_from_a_primary_that_has_lost_its_directory() {
+    let (mut primary, mut replica) = interrupted_full_sync();
+    lose_directory(&mut primary);
+    write(&primary, "new", 20);
+    assert!(!follows_after_restart(&mut replica), "{}", replica.log_tail());
+}
+
 #[test]
 fn slots_that_a_primary_has_lost_with_its_directory_stay_on_its_replicas() {
     let sharded = || Options::shards(1).with(&["--instance-mode", "sharding"]);
