@@ -104,7 +104,8 @@
 //! - A slot is rewound only after its dropped records are flushed. Replaying them could bring back elements
 //!   that the rewind has not seen (`replica/link/requests.rs`).
 //! - A primary that never had most of a replica's data replaces it only if a command has just named that
-//!   primary (`replica/link/divergence.rs`).
+//!   primary (`replica/link/divergence.rs`). A restart during that full sync keeps the verdict
+//!   (`replica/incomplete.rs`).
 //! - A node stores its role before it takes writes as a primary, and before it lets a replica take over
 //!   (`replica/upstream.rs`).
 //! - A replica that may have the last copy of keys whose disk was given up is not told to drop them

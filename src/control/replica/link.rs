@@ -3,7 +3,7 @@
 
 use super::discard::Discard;
 use super::dropped::Dropped;
-use super::incomplete::IncompleteFile;
+use super::incomplete::{Accepted, IncompleteFile};
 use super::primaries::Primaries;
 use super::rewind::REWIND_STREAM;
 use super::saved_offset::SavedOffset;
@@ -46,8 +46,8 @@ mod side_messages;
 /// The result of a task of this link.
 enum TaskResult {
     Connected(Box<Attempt>),
-    /// The answer to `Action::KeepDropped`.
-    Saved(Event),
+    /// The answer to `Action::KeepDropped`, and what a restart must know of it.
+    Saved(Event, Option<Accepted>),
     Latched(Latches),
     Rewind(RewindRecords),
     Synced,
@@ -227,7 +227,7 @@ impl PrimaryLink {
             // The task was for an earlier connection.
             _ if ticket != self.ticket => {}
             TaskResult::Connected(attempt) => self.connected(*attempt).await,
-            TaskResult::Saved(event) => self.handle(event),
+            TaskResult::Saved(event, accepted) => self.dropped_saved(event, accepted).await,
             TaskResult::Latched(latches) => {
                 let batches = self.shared_records.latched(latches);
                 self.send_batches(batches);

@@ -2,7 +2,8 @@
 //! the primary is rejected.
 //!
 //! The primary is rejected if it never had most of the data, as after the loss of its disk. Such a primary
-//! may replace the data only if a command has just named it, and only if it has ever written anything.
+//! may replace the data only if a command has just named it, and only if it has ever written anything. Until
+//! the full sync ends, the slots that were accepted do not count against that node again, even after a restart.
 //!
 //! From the first slot that is replaced to the end of the full sync, the slots that the primary sends are incomplete.
 
@@ -11,6 +12,7 @@ use crate::common::blocking::blocking;
 use crate::common::latches;
 use crate::primary::audit;
 use crate::replica::dropped::{self, Log, SavedTails};
+use crate::replica::incomplete::Accepted;
 use haypile_base::clock::now_ms;
 use haypile_base::invariant;
 use haypile_base::node_id::NodeId;
@@ -56,6 +58,8 @@ impl PrimaryLink {
         };
         let KnownPrimary { named, first, has_written } = self.known_primary;
         let may_replace = named && has_written && first == self.machine.primary();
+        let node = self.machine.primary().filter(|_| self.slots.is_none());
+        let allowed = node.filter(|_| has_written).map_or(0, |node| self.incomplete.accepted_of(node));
         let force = if self.slots.is_some() { "SLOTSSLAVEOF" } else { "REPLICAOF" };
         let (dropped, openings) = (self.dropped.clone(), cores.openings.get());
         self.spawn(async move {
@@ -63,20 +67,33 @@ impl PrimaryLink {
             let must_know = !may_replace && cores.has_keys(tables).await;
             let save = move || {
                 let tails = dropped::find_with(slots, &logs, &openings)?;
-                if must_know && 2 * tails.unrelated_slots() > here {
+                let unrelated = tails.unrelated_slots();
+                if must_know && 2 * unrelated.saturating_sub(allowed) > here {
                     let why = format!(
                         "the primary never had the data that is here, as if it had lost its own: {force} with `force` drops it here too"
                     );
-                    return Ok(Event::Stranger { why });
+                    return Ok((Event::Stranger { why }, None));
                 }
                 let saved = dropped.save(&primary, tails, &logs, now_ms())?;
                 log_saved(&saved);
                 audit::log_truncated(&saved.tails);
                 sometimes!(DroppedRecordsSaved, saved.records > 0);
-                Ok(Event::Kept { rewinds: saved.rewinds })
+                let accepted = node.map(|primary| Accepted { primary, slots: unrelated });
+                Ok((Event::Kept { rewinds: saved.rewinds }, accepted.filter(|_| unrelated > allowed)))
             };
-            TaskResult::Saved(blocking(save).await.unwrap_or_else(|why| Event::NotKept { why }))
+            let (event, accepted) = blocking(save).await.unwrap_or_else(|why| (Event::NotKept { why }, None));
+            TaskResult::Saved(event, accepted)
         });
+    }
+
+    /// The task that saves the records must not store the verdict, because it can outlast the link and a promotion.
+    pub(super) async fn dropped_saved(&mut self, event: Event, accepted: Option<Accepted>) {
+        if let Some(accepted) = accepted
+            && let Err(why) = self.incomplete.accept(accepted).await
+        {
+            return self.handle(Event::NotKept { why });
+        }
+        self.handle(event);
     }
 
     /// Checks that the node is in a state in which the action does no harm.
