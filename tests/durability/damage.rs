@@ -237,12 +237,37 @@ fn a_redis_is_copied_to_once_more_and_then_follows() {
     assert_eq!((client.info("sync_full"), told(&primary)), (2, 1), "{}", primary.log_tail());
 }
 
-/// Without it, a replica that lags could show a command in part.
+/// Any record so far may have been split, so a replica that took it from the log could show a command in part.
 #[test]
-fn a_node_does_not_start_with_a_damaged_list_of_split_records() {
-    let mut server = Server::start(Options::shards(2));
-    server.terminate();
-    fs::write(server.data_dir().join("split-records"), "format = 1\nlast = [[0,").unwrap();
-    let refusal = server.refused_restart();
-    assert!(refusal.contains("split-records") && refusal.contains("REPLICAOF"), "{refusal}");
+fn a_damaged_list_of_split_records_is_replaced_and_replicas_that_lag_copy() {
+    const DAMAGED: &str = "format = 1\nlast = [[0,";
+    let (mut primary, mut replica) = (Server::start(Options::shards(2)), Server::start(Options::shards(2)));
+    let set = |primary: &Server, value: &str| {
+        assert_eq!(primary.client().ask(&format!("MSET a {value} b {value}")), Value::ok());
+    };
+    let copies = |primary: &Server| primary.log_tail_of(1 << 20).matches("it must copy slots").count();
+    replicate(&replica, &primary);
+    set(&primary, "first");
+    assert_same(&replica, &primary);
+    replica.terminate();
+    set(&primary, "missed");
+    primary.terminate();
+    let file = primary.data_dir().join("split-records");
+    fs::write(&file, DAMAGED).unwrap();
+    primary.restart();
+    eventually("the file is replaced", || fs::read_to_string(&file).unwrap() != DAMAGED);
+    // The next start has only the new file to go by.
+    primary.terminate();
+    primary.restart();
+    assert_eq!(copies(&primary), 0, "{}", primary.log_tail());
+    replica.restart();
+    assert_same(&replica, &primary);
+    let copied = copies(&primary);
+    assert!(copied > 0, "{}", primary.log_tail());
+    // Later records come from the log again.
+    replica.terminate();
+    set(&primary, "later");
+    replica.restart();
+    assert_same(&replica, &primary);
+    assert_eq!(copies(&primary), copied, "{}", primary.log_tail());
 }
