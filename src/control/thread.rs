@@ -5,7 +5,6 @@
 
 use crate::common::cores::{Common, Cores};
 use crate::common::node::NodeInfo;
-use crate::common::split_records::SplitRecords;
 use crate::hub::Hub;
 use crate::serve;
 use haypile_base::config::Config;
@@ -48,13 +47,11 @@ impl Replicator {
     /// Starts the thread, and waits until it has published what the node has stored about its cluster. The cores must
     /// not serve clients before. Ring the returned bell when the process stops: the thread then ends soon.
     pub fn start(self) -> Result<(Doorbell, JoinHandle<()>), Fault> {
-        let split_records = SplitRecords::read(&self.node.data_dir)
-            .map_err(|why| Fault::new("reading which records were split", why))?;
         let (bell, loaded) = (self.bell.clone(), Arc::new(Barrier::new(2)));
         let has_loaded = loaded.clone();
         let run = move || {
             haypile_io::runtime::priority::wake_promptly();
-            if let Err(error) = self.run(split_records, &has_loaded) {
+            if let Err(error) = self.run(&has_loaded) {
                 // Without this thread no replica receives anything, and the cores would not notice.
                 tracing::error!(%error, "the replication thread has ended");
                 exit::now(70.into());
@@ -68,13 +65,13 @@ impl Replicator {
     }
 
     /// Runs the thread until the process stops.
-    fn run(self, split_records: SplitRecords, loaded: &Barrier) -> io::Result<()> {
+    fn run(self, loaded: &Barrier) -> io::Result<()> {
         let Replicator { lanes, bell, doorbells, node, config, published, stable_lsns, status, .. } = self;
         let Replicator { saves, archive, shared, .. } = self;
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
         let common = Common { published, stable_lsns, shared, status };
-        let hub = Rc::new(Hub::new(Cores::new(node, common, split_records, config, lanes, doorbells), saves));
+        let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
         if let Some(roles) = &hub.roles {
             // A primary that starts at the same time must not read in INFO that this node is no replica.
             roles.show();

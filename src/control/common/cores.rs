@@ -117,14 +117,13 @@ impl Cores {
     pub(crate) fn new(
         node: NodeInfo,
         common: Common,
-        split_records: SplitRecords,
         config: Arc<Config>,
         lanes: Lanes<LaneMessage>,
         doorbells: Vec<Doorbell>,
     ) -> Cores {
         let Common { published, stable_lsns, shared, status } = common;
         Cores {
-            split_records,
+            split_records: SplitRecords::open(&node.data_dir),
             openings: OpeningsFile::open(&node.data_dir),
             node,
             published,

@@ -2,8 +2,11 @@
 //!
 //! A move logs the moved slots' share of a command as a record of its own on the new shard, and nothing there leads to the
 //! other shares. A replica that took such a record from the log would show the command in part, so it copies the slot.
+//!
+//! An index that is too high only costs a copy. So a damaged file is replaced by the last record of every slot.
 
 use super::blocking::blocking;
+use super::cores::Cores;
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::files::at_path;
 use haypile_base::util::{atomic_file, versioned};
@@ -13,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::Mutex;
 
 const NAME: &str = "split-records";
 const FORMAT: u32 = 1;
@@ -30,17 +34,42 @@ struct SplitFile {
 pub(crate) struct SplitRecords {
     file: PathBuf,
     last: RefCell<Arc<Indexes>>,
+    /// Held during the repair.
+    is_damaged: Mutex<bool>,
 }
 
 impl SplitRecords {
-    pub(crate) fn read(data_dir: &Path) -> Result<SplitRecords, String> {
+    pub(crate) fn open(data_dir: &Path) -> SplitRecords {
         let file = data_dir.join(NAME);
-        let stored = versioned::read_toml::<SplitFile>(&file, FORMAT).map_err(|why| {
-            format!("{why}. Delete the file, and give each replica that lags a full sync with REPLICAOF host port force")
-        })?;
-        let last = stored.into_iter().flat_map(|stored| stored.last);
+        let stored = versioned::read_toml::<SplitFile>(&file, FORMAT).inspect_err(|why| {
+            tracing::warn!(why, "a damaged file is replaced: replicas that lag now will copy slots in full");
+        });
+        let is_damaged = Mutex::new(stored.is_err());
+        let last = stored.ok().flatten().into_iter().flat_map(|stored| stored.last);
         let last = last.map(|(table, slot, index)| ((table, Slot(slot)), index)).collect();
-        Ok(SplitRecords { file, last: RefCell::new(Arc::new(last)) })
+        SplitRecords { file, last: RefCell::new(Arc::new(last)), is_damaged }
+    }
+
+    /// Replaces what a damaged file has lost. Must return before `last` or `add` is used.
+    pub(crate) async fn repair(&self, cores: &Cores) {
+        let mut is_damaged = self.is_damaged.lock().await;
+        if !*is_damaged {
+            return;
+        }
+        let (mut last, mut ends) = (Indexes::new(), Vec::new());
+        for (shard, positions, end) in cores.all_states().await {
+            last.extend(positions.iter().map(|at| ((at.table, at.slot), at.index)));
+            ends.push((shard, end));
+        }
+        // An index beyond a slot's position is ignored, so a power failure must not take the slot back. A failed disk
+        // may hide positions: the file then stays damaged, and the next start tries again.
+        if cores.sync_upto(&ends).await
+            && let Err(why) = self.write(&last).await
+        {
+            tracing::warn!(why, "after the next start too, replicas that lag will copy slots in full");
+        }
+        self.last.replace(Arc::new(last));
+        *is_damaged = false;
     }
 
     pub(crate) fn last(&self) -> Arc<Indexes> {
@@ -54,11 +83,15 @@ impl SplitRecords {
         }
         let mut next = Indexes::clone(&self.last());
         next.extend(more);
-        let last = next.iter().map(|((table, slot), index)| (*table, slot.0, *index)).collect();
-        let text = toml::to_string(&SplitFile { format: FORMAT, last }).expect("numbers can be written");
-        let file = self.file.clone();
-        blocking(move || atomic_file::replace(&file, text.as_bytes()).map_err(at_path(&file))).await?;
+        self.write(&next).await?;
         self.last.replace(Arc::new(next));
         Ok(())
+    }
+
+    async fn write(&self, last: &Indexes) -> Result<(), String> {
+        let last = last.iter().map(|((table, slot), index)| (*table, slot.0, *index)).collect();
+        let text = toml::to_string(&SplitFile { format: FORMAT, last }).expect("numbers can be written");
+        let file = self.file.clone();
+        blocking(move || atomic_file::replace(&file, text.as_bytes()).map_err(at_path(&file))).await
     }
 }

@@ -71,8 +71,7 @@ pub fn cores_with_lanes(data_dir: &Path) -> (Rc<Cores>, Lanes<LaneMessage>) {
     let lanes = all.pop().expect("there are three");
     let doorbells = vec![Sleeper::new().expect("a descriptor is left").doorbell()];
     let config = Config { consensus_level: 1, ..Config::default() };
-    let split_records = super::split_records::SplitRecords::read(&node.data_dir).expect("there are none");
-    (Rc::new(Cores::new(node, common, split_records, Arc::new(config), lanes, doorbells)), all.remove(0))
+    (Rc::new(Cores::new(node, common, Arc::new(config), lanes, doorbells)), all.remove(0))
 }
 
 /// All slots of such a node.
