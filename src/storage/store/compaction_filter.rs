@@ -8,6 +8,7 @@
 use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
 use super::lookup::is_past;
+use super::memtable::Memtable;
 use super::pins::Pins;
 use super::row::Version;
 use super::stale_expiries::StaleExpiries;
@@ -19,8 +20,7 @@ use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilt
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::ffi::CStr;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 /// Enough for a FLUSHALL of 16 databases with 1,024 slots each.
 const LAST_ERASED_MAX: usize = 16_384;
@@ -35,10 +35,13 @@ pub(super) struct FilterState {
     erased: Mutex<ErasedSince>,
     /// While `knobs::are_on`: the last generations that were erased, oldest first.
     last_erased: Mutex<VecDeque<Generation>>,
-    /// The number of memtables whose files RocksDB has ingested for some column families, but not yet for
-    /// all.
-    ingesting: AtomicUsize,
+    /// One entry for each `IngestGuard`.
+    ingesting: Mutex<Vec<Ingesting>>,
 }
+
+/// A memtable whose files RocksDB may have ingested for some column families, but not yet for all. None if it
+/// is not known which rows it has.
+type Ingesting = Option<Arc<Memtable>>;
 
 /// What was erased since the time index was rewritten.
 #[derive(Default)]
@@ -99,6 +102,16 @@ impl FilterState {
         guard.upgrade().is_some_and(|db| is_so(&db))
     }
 
+    fn ingesting(&self) -> MutexGuard<'_, Vec<Ingesting>> {
+        self.ingesting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the files may have elements of this key that are newer than its row.
+    fn awaits_row(&self, generation: Generation, name: &[u8]) -> bool {
+        let has_row = |memtable: &Arc<Memtable>| memtable.row(generation, name).is_some();
+        self.ingesting().iter().any(|memtable| memtable.as_ref().is_none_or(has_row))
+    }
+
     /// Whether an element of this row and version is garbage that no pin keeps.
     pub fn is_dead(&self, row: &Key, version: Version, element: &[u8]) -> bool {
         self.check(|db| {
@@ -113,22 +126,28 @@ impl FilterState {
     }
 }
 
-/// Held while RocksDB ingests a memtable's files one by one. Meanwhile compaction keeps elements and time
-/// index entries, since their rows may not be ingested yet.
+/// Held while RocksDB ingests a memtable's files one by one. Meanwhile compaction keeps time index entries
+/// and the elements of the memtable's keys, since their rows may not be ingested yet. It must still remove those
+/// of other keys: a busy shard ingests most of the time.
 pub(super) struct IngestGuard {
     filter_state: Arc<FilterState>,
+    memtable: Ingesting,
 }
 
 impl IngestGuard {
-    pub fn new(filter_state: &Arc<FilterState>) -> IngestGuard {
-        filter_state.ingesting.fetch_add(1, Ordering::SeqCst);
-        IngestGuard { filter_state: filter_state.clone() }
+    pub fn new(filter_state: &Arc<FilterState>, memtable: Ingesting) -> IngestGuard {
+        filter_state.ingesting().push(memtable.clone());
+        IngestGuard { filter_state: filter_state.clone(), memtable }
     }
 }
 
 impl Drop for IngestGuard {
     fn drop(&mut self) {
-        self.filter_state.ingesting.fetch_sub(1, Ordering::SeqCst);
+        let address = |memtable: &Ingesting| memtable.as_ref().map(Arc::as_ptr);
+        let mut all = self.filter_state.ingesting();
+        if let Some(own) = all.iter().position(|memtable| address(memtable) == address(&self.memtable)) {
+            all.swap_remove(own);
+        }
     }
 }
 
@@ -181,9 +200,8 @@ impl Filter {
             }
             Family::Time => split_time_key(key).is_some_and(|(expire_ms, generation, name)| {
                 let is_outdated = |db: &Database| self.outdated.contains(db, expire_ms, generation, name);
-                self.erased.contains(&generation)
-                    || self.filter_state.ingesting.load(Ordering::SeqCst) == 0
-                        && self.filter_state.check(is_outdated)
+                let is_ingesting = !self.filter_state.ingesting().is_empty();
+                self.erased.contains(&generation) || !is_ingesting && self.filter_state.check(is_outdated)
             }),
             Family::Element | Family::Piece => self.is_dead(key),
         }
@@ -197,11 +215,9 @@ impl Filter {
             return *dead;
         }
         let Some((generation, name, version, sub)) = split_element_key(element) else { return false };
-        let is_erased = self.erased.contains(&generation);
-        if !is_erased && self.filter_state.ingesting.load(Ordering::SeqCst) > 0 {
-            return false;
-        }
-        let dead = is_erased || self.filter_state.is_dead(&row_key(generation, name), version, element);
+        let dead = self.erased.contains(&generation)
+            || !self.filter_state.awaits_row(generation, name)
+                && self.filter_state.is_dead(&row_key(generation, name), version, element);
         self.last = Some((Key::from_slice(&element[..element.len() - sub.len()]), dead));
         dead
     }

@@ -81,7 +81,7 @@ impl Store {
     /// Opens the next instance of a store, in which so many files are `replaced`.
     pub(super) fn open_beside(before: &OpenDb, dir: &Path, replaced: u64) -> Result<Store, StoreError> {
         let (filter_state, setup) = (Arc::default(), &before.setup);
-        let guard = IngestGuard::new(&filter_state);
+        let guard = IngestGuard::new(&filter_state, None);
         let open =
             || OpenDb::open(dir, setup.clone(), filter_state.clone(), Some(before.sst_builder.clone()));
         let store = Store::open_repairing(&setup.home, dir, replaced, open)?;

@@ -264,7 +264,8 @@ impl IngestJob {
             "the rows, which complete a flush, are ingested last"
         );
         self.files.frozen.readers.keep_state(&self.open);
-        self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state));
+        let memtable = Some(self.files.frozen.memtable.clone());
+        self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state, memtable));
         while let Some((family, path)) = self.files.files.first() {
             match self.ingest(*family, path) {
                 Ok(()) => drop(self.files.files.remove(0)),

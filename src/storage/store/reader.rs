@@ -21,8 +21,12 @@ impl ReadersBefore {
     /// Must be called before RocksDB is given a later memtable.
     pub(super) fn keep_state(&self, open: &Arc<OpenDb>) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // No reader joins any more. A needless pin would keep all garbage of a busy shard, which flushes most of the time.
+        if Arc::strong_count(&self.0) == 1 {
+            *kept = None;
+            return;
+        }
         // After a repair, these readers read an instance that gets no more files, unless they have a state already.
-        kept.take_if(|pin| !pin.is_of(open) && Arc::strong_count(&self.0) == 1);
         kept.get_or_insert_with(|| Pin::new(open.clone(), Keeps::Everything));
     }
 

@@ -1,11 +1,13 @@
 //! Tests of the store over a real RocksDB in a temporary directory.
 
+use super::compaction_filter::IngestGuard;
 use super::row::{Body, Kind, Row, STRING_PIECE_BYTES, Version};
 use super::testing::{TestStore, compact, compact_range, done, frozen, options, shared, slot_of};
 use super::*;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
 
 const ONE: Generation = Generation(1);
 const TWO: Generation = Generation(2);
@@ -489,6 +491,47 @@ fn elements_that_wait_for_their_row_stay_and_older_garbage_goes() {
     drop(pin);
     compact(&filled.store);
     assert_eq!(element_count(&filled.store, b"new", 3 << 16, 50), 0, "no row has come");
+}
+
+#[test]
+fn an_ingestion_keeps_only_the_elements_of_its_own_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut filled = TestStore::open(dir.path());
+    put_long(&mut filled, b"old", 1 << 16, 50);
+    filled.flush(1);
+    filled.delete(ONE, b"old");
+    filled.flush(2);
+    let mut with_row = Memtable::default();
+    with_row.put_row(ONE, b"new", Some(pieces(3 << 16, 50)), 3);
+    let guard = IngestGuard::new(&filled.store.reader().open.filter_state, Some(Arc::new(with_row)));
+    for piece in 0..50u32 {
+        filled.element(&element(ONE, b"new", Version(3 << 16), &piece.to_be_bytes()), &[7; 100]);
+    }
+    filled.flush(3);
+    compact(&filled.store);
+    assert_eq!(element_count(&filled.store, b"old", 1 << 16, 50), 0);
+    assert_eq!(element_count(&filled.store, b"new", 3 << 16, 50), 50);
+    drop(guard);
+    compact(&filled.store);
+    assert_eq!(element_count(&filled.store, b"new", 3 << 16, 50), 0, "no row has come");
+}
+
+#[test]
+fn a_flush_keeps_garbage_only_for_readers_that_have_yet_to_begin() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut filled = TestStore::open(dir.path());
+    for (lsn, has_reader) in [(1, false), (3, true)] {
+        put_long(&mut filled, b"old", lsn << 16, 50);
+        filled.flush(lsn);
+        let _reader = has_reader.then(|| filled.reader());
+        filled.delete(ONE, b"old");
+        let mut sealed = frozen(std::mem::take(&mut filled.memtable), SystemRows::new(lsn + 1, lsn + 1));
+        Arc::get_mut(&mut sealed).unwrap().readers = filled.store.readers_before();
+        let files = filled.store.flush_job(100 + lsn, sealed.clone()).run().unwrap();
+        filled.store.ingest_job(files, Vec::new()).run().unwrap();
+        compact(&filled.store);
+        assert_eq!(element_count(&filled.store, b"old", lsn << 16, 50), if has_reader { 50 } else { 0 });
+    }
 }
 
 #[test]
