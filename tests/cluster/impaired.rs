@@ -6,7 +6,7 @@ use super::balance::{is_balanced, shares};
 use haypile_tests::args;
 use haypile_tests::disks::{SmallDisk, Writers, assert_kept};
 use haypile_tests::filling::{each, existing, fill, noise};
-use haypile_tests::harness::{Options, Server};
+use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, eventually, metrics, take_writes};
 use haypile_tests::preload::preload;
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 const REBALANCING: [&str; 4] = ["--cluster-rebalance", "yes", "--cluster-rebalance-return-seconds", "1"];
 
 /// Moves the directories of the first nodes to small disks.
-fn on_disks(arguments: &[&str], disks: &[SmallDisk]) -> Cluster {
-    let options = Options::shards(1).with(&["--binlog-segment-bytes", "1MiB"]).with(arguments);
+fn on_disks(shards: u16, arguments: &[&str], disks: &[SmallDisk]) -> Cluster {
+    let options = Options::shards(shards).with(&["--binlog-segment-bytes", "1MiB"]).with(arguments);
     let mut nodes: Vec<Server> = (0..3).map(|_| Server::prepare(options.clone())).collect();
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let url = format!("haypile://{}/shop", addresses.join(","));
@@ -42,10 +42,12 @@ fn write_until_full(cluster: &Cluster, node: usize) {
         let mut client = cluster.nodes[2].client();
         // Writes may be refused, or their client disconnected.
         sets.iter().take_while(|set| client.call(set).is_ok()).for_each(drop);
-        metrics(&cluster.nodes[node])
-            .lines()
-            .any(|line| line.starts_with("haypile_disk_full") && line.ends_with(" 1"))
+        is_full(&cluster.nodes[node])
     });
+}
+
+fn is_full(node: &Server) -> bool {
+    metrics(node).lines().any(|line| line.starts_with("haypile_disk_full") && line.ends_with(" 1"))
 }
 
 /// Waits until the other nodes have all slots of the first one. A status that has failed names no slots of any node.
@@ -61,7 +63,7 @@ fn await_handed_over(cluster: &Cluster) {
 fn a_primary_with_a_full_disk_hands_over_until_it_has_room() {
     let Some(disk) = SmallDisk::mount(400, 1) else { return };
     let arguments = [&REBALANCING[..], &["--cluster-consistency", "majority"]].concat();
-    let cluster = on_disks(&arguments, std::slice::from_ref(&disk));
+    let cluster = on_disks(1, &arguments, std::slice::from_ref(&disk));
     let writers = Writers::start(&[cluster.nodes[1].address()], "w", true);
     writers.await_more(100);
     disk.fill();
@@ -85,7 +87,7 @@ fn a_primary_with_a_full_disk_hands_over_until_it_has_room() {
 #[test]
 fn slots_that_refuse_writes_are_not_called_served() {
     let Some(disk) = SmallDisk::mount(400, 1) else { return };
-    let cluster = on_disks(&["--cluster-copies", "1"], std::slice::from_ref(&disk));
+    let cluster = on_disks(1, &["--cluster-copies", "1"], std::slice::from_ref(&disk));
     fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
     disk.fill();
     write_until_full(&cluster, 0);
@@ -98,7 +100,7 @@ fn slots_that_refuse_writes_are_not_called_served() {
 #[test]
 fn reads_and_deletions_of_an_async_table_go_on_when_all_disks_are_full() {
     let Some(disks) = (0..3).map(|_| SmallDisk::mount(400, 1)).collect::<Option<Vec<_>>>() else { return };
-    let cluster = on_disks(&["--cluster-consistency", "async"], &disks);
+    let cluster = on_disks(1, &["--cluster-consistency", "async"], &disks);
     let mut client = cluster.nodes[1].client();
     fill(&mut client, "key", 0..300, 100, &[]);
     disks.iter().for_each(SmallDisk::fill);
@@ -113,6 +115,44 @@ fn reads_and_deletions_of_an_async_table_go_on_when_all_disks_are_full() {
     assert_eq!(existing(&mut client, "key", 0..300), 300);
     let deleted = each(&mut client, 0..300, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+}
+
+#[test]
+fn so_do_those_that_need_a_majority() {
+    let Some(disks) = (0..3).map(|_| SmallDisk::mount(400, 1)).collect::<Option<Vec<_>>>() else { return };
+    let mut cluster = on_disks(2, &["--cluster-consistency", "majority"], &disks);
+    // So that a command with several keys stays on one node, and writes both of its shards.
+    cluster.must("table set 0 --layout single");
+    eventually("one node leads", || shares(&cluster.tool("status").0).iter().any(|share| share.1 == 1024));
+    fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    disks.iter().for_each(SmallDisk::fill);
+    eventually("most disks are full", || {
+        let mut client = cluster.nodes[1].client();
+        let mut set =
+            |key| client.call(&args!["MSET", format!("filler{key}"), noise(key, 30_000), "last", "1"]).ok();
+        !(0..100).all(|key| set(key) == Some(Value::ok()))
+            && cluster.nodes.iter().filter(|node| is_full(node)).count() >= 2
+    });
+    // Longer than clients wait for replicas, and than a hand-over takes to begin.
+    sleep(Duration::from_secs(8));
+    let mut client = cluster.nodes[1].client();
+    assert_eq!(existing(&mut client, "key", 0..300), 300);
+    let deleted = each(&mut client, 0..100, |key| args!["DEL", format!("key{key}")]);
+    assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+    let several =
+        |from| args!["DEL"].into_iter().chain((0..20).map(move |at| format!("key{}", 20 * from + at).into()));
+    let deleted = each(&mut client, 5..10, |from| several(from).collect());
+    assert!(deleted.iter().all(|reply| reply.int() == Some(20)), "{deleted:?}");
+    assert!(!cluster.tool("status").1);
+
+    disks.iter().for_each(SmallDisk::make_room);
+    take_writes(&cluster.nodes);
+    let primary = (0..3).find(|node| !cluster.primary_slots(*node).is_empty()).unwrap();
+    eventually("a node may fail", || cluster.tool("status").0.contains("1 node may fail"));
+    cluster.nodes[primary].kill9();
+    let other = &cluster.nodes[(primary + 1) % 3];
+    take_writes(std::slice::from_ref(other));
+    assert_eq!([0..200, 200..300].map(|keys| existing(&mut other.client(), "key", keys)), [0, 100]);
 }
 
 /// Has these nodes stand still for two seconds at a time while `work` runs.
@@ -273,7 +313,7 @@ fn writes_are_back_at_four_fifths_of_their_rate_within_fifteen_seconds() {
     for consistency in ["async", "majority"] {
         for fault in ["a full disk", "stalls"] {
             let Some(disk) = SmallDisk::mount(400, 1) else { return };
-            let cluster = on_disks(&["--cluster-consistency", consistency], std::slice::from_ref(&disk));
+            let cluster = on_disks(1, &["--cluster-consistency", consistency], std::slice::from_ref(&disk));
             let writers =
                 Writers::start(&[cluster.nodes[1].address(), cluster.nodes[2].address()], "w", false);
             writers.await_more(1_000);

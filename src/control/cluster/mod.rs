@@ -22,7 +22,8 @@
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
 //! `restart.rs` has other copies confirm the data that a process finds at its start.
-//! `full_syncs.rs` keeps the slots that are being copied from holding up the others.
+//! `full_syncs.rs` keeps the slots that are being copied from holding up the others, and `full_disks.rs` keeps deletions
+//! going when most disks are full.
 //! `invariants.rs` checks the lease, the promises and the map against each other.
 
 mod balancing;
@@ -31,6 +32,7 @@ pub mod copies;
 mod copy_rate;
 mod damage;
 pub mod failed_disk;
+mod full_disks;
 mod full_syncs;
 mod hand_over;
 mod health;

@@ -4,8 +4,8 @@
 
 use super::manager::{self, Manager};
 use super::{
-    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_syncs, health,
-    heartbeats, membership, overview, restart, shard_balance, shared, step_down, votes,
+    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks, full_syncs,
+    health, heartbeats, membership, overview, restart, shard_balance, shared, step_down, votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -68,6 +68,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     tokio::task::spawn_local(failed_disk::run(cluster.clone()));
     tokio::task::spawn_local(restart::run(cluster.clone()));
     tokio::task::spawn_local(full_syncs::run(cluster.clone()));
+    tokio::task::spawn_local(full_disks::run(cluster.clone()));
     tokio::task::spawn_local(health::run(cluster.clone()));
     tokio::task::spawn_local(step_down::run(cluster.clone()));
     let cores = cluster.cores.clone();

@@ -37,6 +37,8 @@ pub struct AttachedReplica {
     pub slots: Option<Arc<TableSlots>>,
     /// Those that this link copies in full before it sends their records.
     pub(crate) copied: Arc<TableSlots>,
+    /// Its full sync has ended, or it needed none.
+    pub(crate) has_copies: bool,
     /// It replicates every slot that this node writes. Only then do its acknowledgements cover every write.
     pub has_all: bool,
     /// Tells the link that it may send more of the logs.
@@ -52,6 +54,14 @@ impl AttachedReplica {
     /// Whether what it has acknowledged still counts: it is online, and has not been silent.
     pub fn is_alive(&self) -> bool {
         self.facts.is_good(steady_ms(), limits::REPLICA_SILENCE_MAX_MS)
+    }
+
+    /// Whether it has a full disk, and still acknowledges what it is sent.
+    pub(crate) fn takes_deletions(&self) -> bool {
+        const SILENCE_MAX_MS: u64 = 3_000;
+        self.has_copies
+            && self.facts.blocked.is_some()
+            && steady_ms() < self.facts.acknowledged_ms + SILENCE_MAX_MS
     }
 
     pub fn has_applied(&self, upto: &[LogEnd]) -> bool {

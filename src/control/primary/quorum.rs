@@ -165,6 +165,18 @@ impl Quorum {
         all
     }
 
+    /// Whether each group has as many replicas as it needs among those that `count`.
+    pub(super) fn has_enough(
+        &self,
+        attached: &AttachedReplicas,
+        count: fn(&AttachedReplica) -> bool,
+    ) -> bool {
+        self.groups.iter().all(|group| {
+            let links = group.tickets.iter().filter_map(|ticket| attached.get(*ticket));
+            links.filter(|link| count(link)).count() >= group.needs(self.level)
+        })
+    }
+
     /// Returns whether replicas are missing, and by shard the LSN that enough of them have acknowledged. None
     /// if the level is and stays 0.
     pub fn update(
@@ -179,9 +191,7 @@ impl Quorum {
         } else if level == 0 {
             return None;
         }
-        let is_online = |ticket: &&u64| attached.get(**ticket).is_some_and(|attached| attached.facts.online);
-        let online = |group: &Group| group.tickets.iter().filter(is_online).count();
-        let lacks = self.groups.iter().any(|group| online(group) < group.needs(level));
+        let lacks = !self.has_enough(attached, |link| link.facts.online);
         let counts_durable = self.counts_durable;
         let applied = |ticket, shard: ShardId| {
             let ends = attached.get(ticket).map(|of| if counts_durable { &of.durable } else { &of.applied });

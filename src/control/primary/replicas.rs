@@ -298,9 +298,14 @@ impl Replicas {
             "a quorum does not count for records that are yet to be written: {acknowledged:?}"
         );
         // In a cluster, writes wait for replicas to come back or for a new primary. They are refused only
-        // after a while, because no election happens while the replicas are alive but accept no records, as
-        // with full disks.
-        let refuses = self.counted.borrow().is_none() || self.has_lacked_for_long(lacks);
+        // after a while, because no election happens while the replicas are alive but accept no records. Replicas
+        // with full disks need their last space for deletions, so then other writes are refused at once.
+        let is_in_cluster = self.counted.borrow().is_some();
+        let counts = |link: &AttachedReplica| link.facts.online || link.takes_deletions();
+        let takes_deletions =
+            lacks && is_in_cluster && self.quorum.borrow().has_enough(&self.attached.borrow(), counts);
+        self.cores.published.set_quorum_for_deletions(takes_deletions);
+        let refuses = !is_in_cluster || self.has_lacked_for_long(lacks) || takes_deletions;
         match self.cores.published.set_acknowledged(level, lacks && refuses, &acknowledged) {
             Some(shards) => self.cores.ring_owners(&shards),
             None => self.cores.ring(),

@@ -101,6 +101,8 @@ pub(super) struct PrimaryLink {
     abandoned: MultiShardRecords,
     /// The last time at which no latches were held up by a full disk.
     unhindered_ms: u64,
+    /// While this node is needed although its disk is full: multi-shard records have not fitted, and are not tried again.
+    is_out_of_space: bool,
     partition: Partition,
     durable: Vec<Lsn>,
     side_messages: SideMessages,
@@ -152,6 +154,7 @@ impl PrimaryLink {
             batches: (0..shards).map(|_| Vec::new()).collect(),
             shared_records: MultiShardRecords::Idle,
             unhindered_ms: steady_ms(),
+            is_out_of_space: false,
             partition: Partition::default(),
             abandoned: MultiShardRecords::Idle,
             durable: vec![Lsn::ZERO; shards],
@@ -512,7 +515,7 @@ impl PrimaryLink {
             Replicated::Prepared { own } => self.prepared(shard, Lsn(own)),
             Replicated::Copied => self.handle(Event::Copied { shard }),
             Replicated::Adopted { own } => self.handle(Event::Adopted { shard, own: Lsn(own) }),
-            Replicated::Refused(why) => self.handle(Event::Refused { shard, why }),
+            Replicated::Refused(why) => self.refused(shard, why),
             Replicated::Lent(snapshot) => self.rewind(shard, *snapshot),
             _ => unreachable!("this link asks for no such thing"),
         }
@@ -523,11 +526,18 @@ impl PrimaryLink {
     fn check_free_space(&mut self) {
         let is_full = self.cores.published.any_full();
         self.handle(Event::DiskFull(is_full));
+        self.is_out_of_space &= self.cores.published.is_needed_though_full();
         if !is_full || self.shared_records.is_idle() {
             self.unhindered_ms = steady_ms();
         } else if steady_ms() > self.unhindered_ms + limits::REPLICA_LATCHED_FULL_MS {
+            self.is_out_of_space = true;
             self.lost("no space left on the disk");
         }
+    }
+
+    fn refused(&mut self, shard: ShardId, why: String) {
+        self.is_out_of_space = true;
+        self.handle(Event::Refused { shard, why });
     }
 
     fn check_durable(&mut self) {

@@ -261,7 +261,9 @@ impl LargeCommit {
             CommitOf::Primary { from, .. } => is_abandoned(*from),
             CommitOf::Task { .. } | CommitOf::Home { .. } | CommitOf::Replicated { .. } => true,
         };
-        if refusable && shard.accepted_writes().refuses(self.work.deletes) {
+        let is_needed =
+            matches!(self.of, CommitOf::Replicated { .. }) && context.published.is_needed_though_full();
+        if refusable && shard.accepted_writes().refuses(self.work.deletes || is_needed) {
             return Progress::Refused(ClientError::DISK_FULL);
         }
         let is_of_client = matches!(self.of, CommitOf::Task { .. } | CommitOf::Home { .. });
@@ -285,7 +287,7 @@ impl LargeCommit {
         // A participant record holds up later ones, including those that free space. So on a full disk it may use the
         // remaining space, if that is enough for all of it.
         let has_capacity = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
-            || matches!(self.of, CommitOf::Part { .. })
+            || (is_needed || matches!(self.of, CommitOf::Part { .. }))
                 && shard.has_space_beside_deletions(self.left_bytes());
         if !has_capacity && !matches!(kind, WriteKind::Share) {
             shard.log.request_capacity_beside_turn(COMMIT_CAPACITY_BYTES);

@@ -8,6 +8,7 @@ mod damaged_log;
 pub(super) mod failed;
 mod numbers;
 mod shares;
+mod space;
 
 use super::adoption::adopt;
 use super::context::Context;
@@ -21,7 +22,7 @@ use super::{relocation, repair};
 use crate::shard::call::ClientId;
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::slot_table::{NONE, SlotState};
-use crate::shard::state::{Shard, WriteKind};
+use crate::shard::state::Shard;
 use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
@@ -35,6 +36,7 @@ use haypile_storage::store::{
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
+use space::{may_append, may_begin_term, may_empty, may_take};
 use std::collections::VecDeque;
 
 /// The pending requests of the replication thread for one shard, and the slots that are being copied to it.
@@ -388,7 +390,7 @@ impl ShardReplication {
         let primary = ClientId { core: context.setting.core, conn: ClientId::PRIMARY };
         while *budget > 0
             && local.large_commits.is_empty()
-            && may_append(&local.shard)
+            && batches.front().is_some_and(|batch| may_take(&local.shard, batch, context))
             && local.upkeep.pacer.admits(primary)
             && let Some(batch) = batches.pop_front()
         {
@@ -666,26 +668,6 @@ fn message(shard: ShardId, to: LinkId, what: Replicated) -> (CoreId, Message) {
 
 fn answer(shard: ShardId, to: LinkId, what: Replicated, context: &mut Context) {
     context.outgoing.push(message(shard, to, what));
-}
-
-fn may_append(shard: &Shard) -> bool {
-    shard.may_write(WriteKind::Replicated { deletes: false })
-}
-
-fn has_space(shard: &Shard) -> bool {
-    shard.may_write(WriteKind::Replicated { deletes: true })
-}
-
-/// Whether this many slots may be emptied. A full disk does not prevent that, since it is how space is freed.
-fn may_empty(shard: &Shard, slots: usize) -> bool {
-    const RECORD_BYTES: u64 = 256;
-    has_space(shard) || shard.is_full() && shard.log.has_capacity_for(slots as u64 * RECORD_BYTES)
-}
-
-/// Whether this many slots may begin a term. Space for flushes may be lacking, but not the next log segment: a new term
-/// begins a new segment, so what is left of the current one does not help.
-fn may_begin_term(shard: &Shard, slots: usize) -> bool {
-    has_space(shard) || shard.lacks_flush_space() && may_empty(shard, slots)
 }
 
 fn position((table, slot, state): (TableId, Slot, &SlotState)) -> SlotPosition {

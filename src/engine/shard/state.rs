@@ -430,6 +430,7 @@ impl Shard {
         if operations.iter().any(|of| matches!(of, Operation::Effect(of) if !self.data.slots.has(of.slot))) {
             return Err(BodyError("it writes a slot that cannot exist"));
         }
+        self.frees_space |= self.is_full();
         let lsn = self.log.append(&FrameMeta { touches, txn: None }, now_ms, &[body]);
         self.received += 1;
         self.data.set_positions(touches);

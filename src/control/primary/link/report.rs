@@ -56,7 +56,7 @@ impl ReplicaLink {
             };
             self.context.replicas.replace_older(self.ticket, attached);
         }
-        attached.facts.online = online;
+        (attached.has_copies, attached.facts.online) = (has_copies, online);
         attached.facts.blocked = blocked.map(str::to_owned);
         attached.facts.offset = attached.applied.iter().map(|lsn| lsn.0).sum();
         if moved {

@@ -10,6 +10,7 @@ use super::{Awaits, PrimaryLink, TaskResult};
 use crate::common::cores::Cores;
 use crate::common::latches::{self, MultiShardRecords};
 use crate::replica::rewind;
+use haypile_base::clock::steady_ms;
 use haypile_base::invariant;
 use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
@@ -75,8 +76,12 @@ impl PrimaryLink {
             return;
         }
         // Latching now would make readers of multi-shard records' keys wait for disk space, too.
-        if self.cores.published.any_full() && self.batches.iter().flatten().any(ShardBatch::needs_latches) {
-            return;
+        let published = &self.cores.published;
+        if published.any_full() && self.batches.iter().flatten().any(ShardBatch::needs_latches) {
+            if self.is_out_of_space || !published.is_needed_though_full() {
+                return;
+            }
+            self.unhindered_ms = steady_ms();
         }
         if self.batches.iter().flatten().filter(|batch| batch.shared).nth(1).is_some() {
             return self.prepare();
@@ -130,7 +135,7 @@ impl PrimaryLink {
         if let Some((shard, why)) = refusal {
             // Later records build on the refused ones.
             self.batches.iter_mut().for_each(Vec::clear);
-            self.handle(Event::Refused { shard, why });
+            self.refused(shard, why);
         }
     }
 

@@ -4,7 +4,8 @@
 //! record before them has the copies from which recovery logs those that a crash has kept from their shard.
 
 use super::failed::NO_SPACE;
-use super::{ShardReplication, answer, continues, may_append, message};
+use super::space::{may_append, takes_though_full};
+use super::{ShardReplication, answer, continues, message};
 use crate::scheduler::context::Context;
 use crate::scheduler::local::{LocalShard, OpenShare};
 use crate::scheduler::messages::{LinkId, Replicate, Replicated};
@@ -23,9 +24,13 @@ impl ShardReplication {
         context: &mut Context,
     ) -> Option<Replicate> {
         let (shard, needed) = (&mut local.shard, bytes + COMMIT_CAPACITY_BYTES);
-        let has_capacity = shard.log.has_capacity_beside_part(needed, 1);
-        let is_refused = shard.is_full() || shard.log_full() && !has_capacity;
-        let waits = !(is_refused || has_capacity && may_append(shard));
+        // Without the margin, the records go on until the shard counts as full, which the other nodes must learn.
+        let has_capacity =
+            shard.log.has_capacity_beside_part(if shard.log_full() { bytes } else { needed }, 1);
+        let is_taken = has_capacity && may_append(shard) && !shard.is_full();
+        let is_taken = is_taken || takes_though_full(shard, bytes, context);
+        let is_refused = !is_taken && (shard.is_full() || shard.log_full() && !has_capacity);
+        let waits = !(is_taken || is_refused);
         shard.log.request_capacity_beside_turn(if waits { needed } else { COMMIT_CAPACITY_BYTES });
         if waits {
             local.upkeep.log.reserve(shard, context);

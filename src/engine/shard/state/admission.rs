@@ -160,6 +160,12 @@ impl Shard {
         self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
     }
 
+    /// Whether a primary's record of this size fits although the disk is full, and leaves space for deletions.
+    pub(crate) fn fits_though_full(&self, bytes: u64) -> bool {
+        self.accepted_writes() == AcceptedWrites::Deletions
+            && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
+    }
+
     /// Whether the disk has no space for the next log segment or for RocksDB's files. Writes are then refused rather
     /// than delayed, since the wait could be endless. Writes that free space are still accepted.
     pub fn is_full(&self) -> bool {

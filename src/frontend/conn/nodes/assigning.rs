@@ -49,9 +49,9 @@ pub struct Assigning {
     /// In a cluster: since when, by the same clock, too few replicas can confirm a write, or when the clients
     /// that waited for a confirmation were last disconnected.
     lacks_copies_since_ms: Option<u64>,
-    /// In a cluster: whether all commands on this node's slots, and whether those that write, are forwarded
-    /// to this node itself and retried.
-    is_retrying: (bool, bool),
+    /// In a cluster: whether all commands on this node's slots, whether those that write, and whether even deletions are
+    /// forwarded to this node itself and retried.
+    is_retrying: (bool, bool, bool),
     /// This node is a replica of another one, for all slots.
     is_replica: bool,
     /// While this node is cut off from its replicas, or its disk is full: when to look again for commands that do
@@ -133,9 +133,11 @@ impl Assigning {
         if context.map.own().is_none() {
             return false;
         }
-        let now = (self.is_lapsed(), context.published.lacks_quorum(level));
+        let lacks_quorum = context.published.lacks_quorum(level);
+        let confirms_nothing = lacks_quorum && !context.published.has_quorum_for_deletions();
+        let now = (self.is_lapsed(), lacks_quorum, confirms_nothing);
         let since_ms = || self.lacks_copies_since_ms.unwrap_or(context.clock.monotonic_ms());
-        self.lacks_copies_since_ms = now.1.then(since_ms);
+        self.lacks_copies_since_ms = confirms_nothing.then(since_ms);
         std::mem::replace(&mut self.is_retrying, now) != now
     }
 

@@ -10,7 +10,7 @@ use haypile_base::slot::assignment::Role;
 use haypile_base::slot::copies::SlotCopies;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{SlotHash, TableId};
-use haypile_commands::command::{Spec, flag};
+use haypile_commands::command::{Group, Spec, flag};
 use haypile_commands::program::block;
 use haypile_engine::routing::access::{APART, Elsewhere, SlotAccess, TABLES_APART, Verdict, judge};
 use haypile_engine::routing::cluster_view::ClusterClient;
@@ -27,6 +27,8 @@ pub(crate) struct Judge {
     distributes: Distributes,
     copies: Option<Arc<SlotCopies>>,
     requires_atomic: bool,
+    /// `SlotAccess::lacks_copies` does not apply to commands that add no data.
+    takes_deletions: bool,
 }
 
 /// Which commands run as distributed transactions if their keys are on several nodes.
@@ -46,6 +48,11 @@ pub(crate) fn may_distribute(node: &Node, session: &Session) -> bool {
     let is_cluster_client = session.shard_aware && node.config.slot_redirect;
     let have_all_nodes_learned = node.published.as_ref().is_some_and(|published| published.may_distribute());
     have_all_nodes_learned && node.config.slot_forward && !is_cluster_client
+}
+
+/// What a script or a transaction will write is not known beforehand.
+fn adds_no_data(spec: &Spec) -> bool {
+    !spec.has(flag::DENYOOM) && !matches!(spec.group, Group::Scripting | Group::Transactions)
 }
 
 impl Judge {
@@ -76,7 +83,10 @@ impl Judge {
             is_encrypted: session.encrypted,
             may_forward: node.config.slot_forward,
         });
-        Judge { hash: node.hash, access, client, incomplete, distributes, copies, requires_atomic }
+        let takes_deletions =
+            access.lacks_copies && node.published.as_ref().is_some_and(|of| of.has_quorum_for_deletions());
+        let hash = node.hash;
+        Judge { hash, access, client, incomplete, distributes, copies, requires_atomic, takes_deletions }
     }
 
     pub(crate) fn without_distributing(self) -> Judge {
@@ -120,7 +130,8 @@ impl Judge {
                 _ => verdict,
             }
         };
-        match verdict(self.access) {
+        let lacks_copies = self.access.lacks_copies && !(self.takes_deletions && adds_no_data(spec));
+        match verdict(SlotAccess { lacks_copies, ..self.access }) {
             Verdict::Serve if self.reads_incomplete(map, table, spec, args) => match self.access.elsewhere {
                 Elsewhere::Refuse => Verdict::Refuse(INCOMPLETE),
                 // The primary answers instead.
