@@ -21,13 +21,16 @@ impl ReadersBefore {
     /// Must be called before RocksDB is given a later memtable.
     pub(super) fn keep_state(&self, open: &Arc<OpenDb>) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // No reader joins any more. A needless pin would keep all garbage of a busy shard, which flushes most of the time.
-        if Arc::strong_count(&self.0) == 1 {
-            *kept = None;
-            return;
-        }
+        // No reader joins any more.
+        let has_readers = Arc::strong_count(&self.0) > 1;
         // After a repair, these readers read an instance that gets no more files, unless they have a state already.
-        kept.get_or_insert_with(|| Pin::new(open.clone(), Keeps::Everything));
+        kept.take_if(|pin| !pin.is_of(open) && !has_readers);
+        // A busy shard flushes most of the time, so without readers no garbage may be kept. The snapshot still gives the
+        // new files a sequence number, without which RocksDB would not rewrite them in the last level.
+        let nothing = || Keeps::Used { rows: Some(Vec::new()), memtables: Memtables::default() };
+        kept.get_or_insert_with(|| {
+            Pin::new(open.clone(), if has_readers { Keeps::Everything } else { nothing() })
+        });
     }
 
     fn pin(&self, open: &Arc<OpenDb>, keeps: Keeps) -> Pin {
