@@ -125,6 +125,7 @@ fn so_do_those_that_need_a_majority() {
     cluster.must("table set 0 --layout single");
     eventually("one node leads", || shares(&cluster.tool("status").0).iter().any(|share| share.1 == 1024));
     fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    fill(&mut cluster.nodes[1].client(), "{many}", 0..2000, 1, &[]);
     disks.iter().for_each(SmallDisk::fill);
     eventually("most disks are full", || {
         let mut client = cluster.nodes[1].client();
@@ -139,6 +140,8 @@ fn so_do_those_that_need_a_majority() {
     assert_eq!(existing(&mut client, "key", 0..300), 300);
     let deleted = each(&mut client, 0..100, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+    let many = args!["DEL"].into_iter().chain((0..2000).map(|key| format!("{{many}}{key}").into()));
+    assert_eq!(client.must(&Vec::from_iter(many)), Value::Int(2000));
     let several =
         |from| args!["DEL"].into_iter().chain((0..20).map(move |at| format!("key{}", 20 * from + at).into()));
     let deleted = each(&mut client, 5..10, |from| several(from).collect());

@@ -6,6 +6,7 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::LogEnd;
+use haypile_replication::protocol::replica::DISK_FULL;
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
 use rustc_hash::FxHashMap;
@@ -60,7 +61,7 @@ impl AttachedReplica {
     pub(crate) fn takes_deletions(&self) -> bool {
         const SILENCE_MAX_MS: u64 = 3_000;
         self.has_copies
-            && self.facts.blocked.is_some()
+            && self.facts.blocked.as_deref() == Some(DISK_FULL)
             && steady_ms() < self.facts.acknowledged_ms + SILENCE_MAX_MS
     }
 

@@ -526,7 +526,7 @@ impl PrimaryLink {
     fn check_free_space(&mut self) {
         let is_full = self.cores.published.any_full();
         self.handle(Event::DiskFull(is_full));
-        self.is_out_of_space &= self.cores.published.is_needed_though_full();
+        self.is_out_of_space &= !self.cores.published.needed_though_full.get().is_empty();
         if !is_full || self.shared_records.is_idle() {
             self.unhindered_ms = steady_ms();
         } else if steady_ms() > self.unhindered_ms + limits::REPLICA_LATCHED_FULL_MS {

@@ -261,8 +261,9 @@ impl LargeCommit {
             CommitOf::Primary { from, .. } => is_abandoned(*from),
             CommitOf::Task { .. } | CommitOf::Home { .. } | CommitOf::Replicated { .. } => true,
         };
-        let is_needed =
-            matches!(self.of, CommitOf::Replicated { .. }) && context.published.is_needed_though_full();
+        let is_needed = matches!(self.of, CommitOf::Replicated { .. } | CommitOf::Primary { .. })
+            && shard.is_full()
+            && !context.published.needed_though_full.get().is_empty();
         if refusable && shard.accepted_writes().refuses(self.work.deletes || is_needed) {
             return Progress::Refused(ClientError::DISK_FULL);
         }

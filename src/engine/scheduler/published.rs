@@ -59,8 +59,10 @@ pub struct Published {
     lacks_quorum: AtomicBool,
     /// In a cluster: they would be enough together with those whose disks are full.
     has_quorum_for_deletions: AtomicBool,
-    /// In a cluster: this node's disk is full, and yet a primary has no majority without it.
-    is_needed_though_full: AtomicBool,
+    /// Internal: the slots whose records this node logs although its disk is full, in the space that it keeps for
+    /// deletions. Their primaries have no majority without it, and take only deletions.
+    #[doc(hidden)]
+    pub needed_though_full: SharedSlots,
     /// By shard: as many replicas as the level asks for have its log up to here.
     acknowledged: Box<[AtomicU64]>,
     /// In a cluster: replicas that must have acknowledged a write to any of the tables that were added to it.
@@ -116,7 +118,7 @@ impl Published {
             quorum_level: AtomicU32::new(0),
             lacks_quorum: AtomicBool::new(false),
             has_quorum_for_deletions: AtomicBool::new(false),
-            is_needed_though_full: AtomicBool::new(false),
+            needed_though_full: SharedSlots::default(),
             acknowledged: zeros(shards),
             tables_level: AtomicU32::new(0),
             async_tables: zeros(TABLE_WORDS),
@@ -391,8 +393,7 @@ impl Published {
     }
 }
 
-/// When a majority needs a replica whose disk is full, the primary takes only deletions, and the replica logs them in the
-/// space that it keeps for its own.
+/// When a majority needs a replica whose disk is full, the primary takes only deletions.
 impl Published {
     /// Internal: whether deletions go on in spite of `lacks_quorum`.
     #[doc(hidden)]
@@ -404,18 +405,6 @@ impl Published {
     #[doc(hidden)]
     pub fn set_quorum_for_deletions(&self, has: bool) {
         self.has_quorum_for_deletions.store(has, Ordering::Release);
-    }
-
-    /// Internal: whether this node takes the records of primaries although its disk is full.
-    #[doc(hidden)]
-    pub fn is_needed_though_full(&self) -> bool {
-        self.is_needed_though_full.load(Ordering::Relaxed)
-    }
-
-    /// Internal.
-    #[doc(hidden)]
-    pub fn set_needed_though_full(&self, is_needed: bool) {
-        self.is_needed_though_full.store(is_needed, Ordering::Relaxed);
     }
 }
 

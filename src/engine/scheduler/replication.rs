@@ -237,7 +237,7 @@ impl ShardReplication {
         self.answer_appended(local, context);
         if local.shard.is_full() {
             self.drop_abandoned();
-            self.answer_others(local, context);
+            moved |= self.answer_others(local, context);
         }
         moved
     }
@@ -274,33 +274,6 @@ impl ShardReplication {
             abandons |= matches!(what, Replicate::Abandon);
         }
         None
-    }
-
-    /// Handles the requests that can overtake: one that waits for disk space holds up only its own link.
-    fn answer_others(&mut self, local: &mut LocalShard, context: &mut Context) {
-        let mut waiting: SmallVec<[u64; 4]> = SmallVec::new();
-        for (from, what) in std::mem::take(&mut self.queue) {
-            let may_pass = match what {
-                _ if waiting.contains(&from.ticket) => false,
-                Replicate::State | Replicate::Hidden | Replicate::BeginTerm => true,
-                // The requests below must not overtake a large record, which may be of a link that has ended.
-                _ if !local.large_commits.is_empty() => false,
-                // Abandoning a copy frees disk space.
-                Replicate::Abandon => true,
-                // Slots must be able to leave the node or change their roles even on a full disk.
-                Replicate::Adopt(_) | Replicate::Lend { .. } | Replicate::TakeOffice { .. } => {
-                    !self.refused.contains(&from.ticket) && !self.adopts(&from)
-                }
-                _ => false,
-            };
-            let left = if may_pass { self.handle_request(from, what, local, context) } else { Some(what) };
-            if let Some(left) = left {
-                if !waiting.contains(&from.ticket) {
-                    waiting.push(from.ticket);
-                }
-                self.queue.push_back((from, left));
-            }
-        }
     }
 
     fn adopts(&self, link: &LinkId) -> bool {

@@ -25,7 +25,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 mod received;
 
-const DISK_FULL: &str = "no space left on the disk: what the primary sends waits until there is";
+/// Internal: what a replica with a full disk tells its primary.
+#[doc(hidden)]
+pub const DISK_FULL: &str = "no space left on the disk: what the primary sends waits until there is";
 
 /// Settings of a replica.
 #[derive(Clone, Debug)]

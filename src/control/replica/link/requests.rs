@@ -78,7 +78,10 @@ impl PrimaryLink {
         // Latching now would make readers of multi-shard records' keys wait for disk space, too.
         let published = &self.cores.published;
         if published.any_full() && self.batches.iter().flatten().any(ShardBatch::needs_latches) {
-            if self.is_out_of_space || !published.is_needed_though_full() {
+            let needed = published.needed_though_full.get();
+            let is_needed =
+                !needed.is_empty() && self.batches.iter().flatten().all(|of| of.is_within(&needed));
+            if self.is_out_of_space || !is_needed {
                 return;
             }
             self.unhindered_ms = steady_ms();

@@ -8,6 +8,7 @@ use crate::shard::snapshot::ReaderGuard;
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_storage::binlog::{DiskFile, LogFiles, Lsn, Touch};
 use haypile_storage::store::{Closing, Entry, Generation, LiveFiles, Reader, Repairs, Store};
@@ -34,6 +35,12 @@ pub struct ShardBatch {
 }
 
 impl ShardBatch {
+    /// Internal: whether it touches no other slots than these.
+    #[doc(hidden)]
+    pub fn is_within(&self, slots: &TableSlots) -> bool {
+        self.touches.iter().all(|touch| set::holds(slots, touch.table, touch.slot))
+    }
+
     /// Whether the batch is more than one turn may commit.
     pub fn is_large(&self) -> bool {
         self.operations > Knob::CommitOps.lower(COMMIT_OPS_MAX)

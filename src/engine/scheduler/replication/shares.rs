@@ -28,7 +28,8 @@ impl ShardReplication {
         let has_capacity =
             shard.log.has_capacity_beside_part(if shard.log_full() { bytes } else { needed }, 1);
         let is_taken = has_capacity && may_append(shard) && !shard.is_full();
-        let is_taken = is_taken || takes_though_full(shard, bytes, context);
+        // The link has checked the slots.
+        let is_taken = is_taken || takes_though_full(shard, bytes, |_| true, context);
         let is_refused = !is_taken && (shard.is_full() || shard.log_full() && !has_capacity);
         let waits = !(is_taken || is_refused);
         shard.log.request_capacity_beside_turn(if waits { needed } else { COMMIT_CAPACITY_BYTES });

@@ -188,7 +188,8 @@ impl Assigning {
         let context = &owner.context;
         // A write may wait for room on this node's own disk, and no other node takes over if the registry's are full too.
         let is_full = context.map.own().is_some() && context.published.any_full();
-        if self.lacks_copies_since_ms.is_none() && !self.is_lapsed() && !is_full {
+        let (_, lacks_quorum, _) = self.is_retrying;
+        if !lacks_quorum && !self.is_lapsed() && !is_full {
             self.running = None;
             return;
         }

@@ -50,9 +50,11 @@ pub(crate) fn may_distribute(node: &Node, session: &Session) -> bool {
     have_all_nodes_learned && node.config.slot_forward && !is_cluster_client
 }
 
-/// What a script or a transaction will write is not known beforehand.
+/// What a script or a transaction will write is not known beforehand, and a key that gets another name is written anew.
 fn adds_no_data(spec: &Spec) -> bool {
-    !spec.has(flag::DENYOOM) && !matches!(spec.group, Group::Scripting | Group::Transactions)
+    !spec.has(flag::DENYOOM)
+        && !matches!(spec.group, Group::Scripting | Group::Transactions)
+        && !["rename", "renamenx", "move"].contains(&spec.name)
 }
 
 impl Judge {
