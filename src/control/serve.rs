@@ -50,7 +50,7 @@ impl Hub {
         let change = self.moves.changes.begin_some_time().await;
         let cores = self.cores.clone();
         tokio::task::spawn_local(async move {
-            cores.split_records.repair(&cores).await;
+            cores.repair_split_records().await;
             // Remove what a crash during a move has left on the wrong shard.
             tidy(&cores).await;
             drop(change);

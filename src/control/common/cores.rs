@@ -281,6 +281,17 @@ impl Cores {
         self.shards().zip(states).map(|(shard, (positions, upto))| (shard, positions, upto))
     }
 
+    /// Must return before `split_records` is used.
+    pub(crate) async fn repair_split_records(&self) {
+        let positions = async || {
+            let states: Vec<_> = self.all_states().await.collect();
+            let all = states.iter().flat_map(|(_, positions, _)| positions);
+            let ends: Vec<_> = states.iter().map(|(shard, _, end)| (*shard, *end)).collect();
+            (all.map(|at| ((at.table, at.slot), at.index)).collect(), self.sync_upto(&ends).await)
+        };
+        self.split_records.repair(positions).await;
+    }
+
     /// The shards on which these slots lie.
     pub fn shards_of<'s>(&self, slots: impl IntoIterator<Item = &'s Slot>) -> BTreeSet<ShardId> {
         let map = self.node.map();

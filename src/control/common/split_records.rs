@@ -6,7 +6,6 @@
 //! An index that is too high only costs a copy. So a damaged file is replaced by the last record of every slot.
 
 use super::blocking::blocking;
-use super::cores::Cores;
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::files::at_path;
 use haypile_base::util::{atomic_file, versioned};
@@ -50,22 +49,16 @@ impl SplitRecords {
         SplitRecords { file, last: RefCell::new(Arc::new(last)), is_damaged }
     }
 
-    /// Replaces what a damaged file has lost. Must return before `last` or `add` is used.
-    pub(crate) async fn repair(&self, cores: &Cores) {
+    /// Replaces what a damaged file has lost. `positions` returns those of all slots, and whether they are durable.
+    pub(super) async fn repair(&self, positions: impl AsyncFnOnce() -> (Indexes, bool)) {
         let mut is_damaged = self.is_damaged.lock().await;
         if !*is_damaged {
             return;
         }
-        let (mut last, mut ends) = (Indexes::new(), Vec::new());
-        for (shard, positions, end) in cores.all_states().await {
-            last.extend(positions.iter().map(|at| ((at.table, at.slot), at.index)));
-            ends.push((shard, end));
-        }
+        let (last, are_durable) = positions().await;
         // An index beyond a slot's position is ignored, so a power failure must not take the slot back. A failed disk
         // may hide positions: the file then stays damaged, and the next start tries again.
-        if cores.sync_upto(&ends).await
-            && let Err(why) = self.write(&last).await
-        {
+        if are_durable && let Err(why) = self.write(&last).await {
             tracing::warn!(why, "after the next start too, replicas that lag will copy slots in full");
         }
         self.last.replace(Arc::new(last));

@@ -61,7 +61,7 @@ pub fn attach(
         let is_earlier = matches!(peer, Subscriber::Node { .. }) && !extras.pages;
         let _earlier =
             if is_earlier { Some(EarlierReplica::connected(&context.cores.node).await) } else { None };
-        context.cores.split_records.repair(&context.cores).await;
+        context.cores.repair_split_records().await;
         // While slots move between shards, the cores may not agree yet on where they lie.
         context.cores.placements.wait_until_settled().await;
         let (ticket, answers) = context.cores.route();

@@ -59,7 +59,7 @@ enum Stage {
     /// The disk had no space for the files.
     Refused(Flush),
     /// The files wait until the log is stable.
-    Written(Flush, MemtableFiles),
+    Written(Flush, Box<MemtableFiles>),
     /// RocksDB ingests the files.
     Ingesting(Flush),
 }
@@ -402,7 +402,7 @@ impl Flusher {
                 sometimes!(FlushWithCopiedFiles, !flush.copied.is_empty());
                 let needs_log = files.have_elements() || flush.upto < flush.written;
                 let needed = needs_log.then(|| (Repairs::of(&shard.data.store), flush.written));
-                let job = shard.data.store.ingest_job(files, std::mem::take(&mut flush.copied));
+                let job = shard.data.store.ingest_job(*files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
                 let checked =
                     (knobs::are_on() && flush.upto == flush.written).then(|| shard.data.store.files());
@@ -502,7 +502,9 @@ impl Flusher {
             unreachable!("only one flush runs at a time")
         };
         match result {
-            Ok(files) => self.stage = Stage::Written(Flush { sizes: files.sizes().clone(), ..flush }, files),
+            Ok(files) => {
+                self.stage = Stage::Written(Flush { sizes: files.sizes().clone(), ..flush }, files.into())
+            }
             Err(WriteError::NoRoom) => {
                 self.stage = Stage::Refused(flush);
                 self.note_space(shard, false, context);
@@ -557,7 +559,7 @@ impl Flusher {
                     true => self.next_check_ms = context.clock.monotonic_ms() + REPAIRED_AFTER_MS,
                     false => self.note_space(shard, false, context),
                 }
-                self.stage = Stage::Written(Flush { copied, ..flush }, files);
+                self.stage = Stage::Written(Flush { copied, ..flush }, files.into());
                 Ok(None)
             }
         }
