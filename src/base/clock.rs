@@ -54,6 +54,17 @@ pub fn now_ms() -> u64 {
     since_epoch().as_millis() as u64
 }
 
+/// Internal: microseconds since the epoch. It returns when that microsecond is over, so whatever happens afterwards gets
+/// another one, on any thread.
+#[doc(hidden)]
+pub fn distinct_us() -> u64 {
+    let now_us = since_epoch().as_micros();
+    while since_epoch().as_micros() == now_us {
+        std::hint::spin_loop();
+    }
+    now_us as u64
+}
+
 /// A reading of the monotonic clock as one number. It is cheaper than `Instant`, for measurements taken with
 /// every command.
 #[derive(Clone, Copy, Debug)]

@@ -43,6 +43,7 @@ mod table_bounds;
 mod table_copies;
 mod table_slots;
 mod tables;
+mod time;
 mod tracking;
 mod transactions;
 mod upgrade;

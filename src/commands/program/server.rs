@@ -55,9 +55,8 @@ fn time(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     if server_queries::has_asked() {
         return server_queries::answer(args, Protocol::Resp2);
     }
-    let now_ms = tx.now_ms();
-    let parts = [now_ms / 1000, now_ms % 1000 * 1000];
-    Ok(Reply::bulks(parts.map(|part| part.to_string().into())))
+    let now_us = tx.time_us();
+    Ok(Reply::bulks([now_us / 1_000_000, now_us % 1_000_000].map(|part| part.to_string().into())))
 }
 
 /// HAYPILE-AT: the rest of the program runs as of this time, in milliseconds since the epoch, and sees every

@@ -91,14 +91,14 @@ pub const COMMANDS: &[FrontCommand] = &[
     },
 ];
 
-/// The current time. The turn's time has only milliseconds, and TIME answers microseconds.
+/// The current time. The turn's time has only milliseconds.
 pub fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock stands after 1970")
 }
 
 fn time(_: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    let now = wall_clock();
-    let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
+    let now_us = haypile_base::clock::distinct_us();
+    let parts = [now_us / 1_000_000, now_us % 1_000_000].map(|part| part.to_string());
     Ok(Reply::Array(parts.map(Reply::bulk).into()).into())
 }
 

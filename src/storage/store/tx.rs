@@ -143,7 +143,7 @@ pub struct Scope {
     pub key: Option<Located>,
     /// Number of tables that SELECT may name.
     pub tables: u32,
-    /// Milliseconds since the epoch. Fixed for the turn: handlers never read a clock.
+    /// Milliseconds since the epoch. Fixed for the turn: no handler but that of TIME reads a clock.
     pub now_ms: u64,
     /// Treat nothing as expired, whatever its expiry time. This is set for commands from the primary that
     /// this node replicates from: the primary alone decides when something expires, and may still change the
@@ -213,6 +213,7 @@ struct Rare {
     reads: FxHashSet<(Bytes, bool)>,
     /// The collection that was deleted last because nothing was left in it. Its event is not noted yet.
     emptied: Option<(TableId, Bytes)>,
+    time_us: Option<u64>,
 }
 
 impl<'s> Tx<'s> {
@@ -235,6 +236,13 @@ impl<'s> Tx<'s> {
 
     pub fn now_ms(&self) -> u64 {
         self.scope.now_ms
+    }
+
+    /// Internal: the answer to TIME, in microseconds. As in Redis, it stands still within a program, and two programs on
+    /// one key never get the same: rate limiters name their entries by it.
+    #[doc(hidden)]
+    pub fn time_us(&mut self) -> u64 {
+        *self.rare().time_us.get_or_insert_with(haypile_base::clock::distinct_us)
     }
 
     /// Everything with an expiry time up to this one is expired, in milliseconds since the epoch.
