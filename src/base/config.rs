@@ -306,8 +306,10 @@ impl Config {
             (config, _) if config.cluster_clients => over(Config::for_cluster_clients())?,
             loaded => loaded,
         };
+        let printed = flags.prints.then(|| toml_file::printed(&config, &ignored));
         config.complete().map_err(ConfigError::Conflict)?;
         config.check().map_err(ConfigError::Conflict)?;
+        printed.map_or(Ok(()), |text| Err(ConfigError::Asked(text)))?;
         let has_flag = flags.values.iter().any(|(param, _)| param.key == "replicaof");
         config.configured_role = role::Configured::new(&config, flags.file.clone().filter(|_| !has_flag));
         Ok(Loaded { config, ignored, file: flags.file })
@@ -674,6 +676,7 @@ fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
 
 /// Applies a file's text to a configuration.
 fn apply_file(text: &[u8], format: Format, config: &mut Config) -> Result<Vec<Ignored>, file::LineError> {
+    let text = &file::with_line_feeds(text);
     match format {
         Format::Toml => toml_file::apply(file::utf8(text)?, config).map(|()| Vec::new()),
         Format::Redis | Format::Pika => foreign::apply(text, format, config),

@@ -115,7 +115,7 @@ pub fn failed(name: &str, why: &str) -> ClientError {
 pub fn rewrite(config: &Config, original: &[u8], format: Format) -> Result<Vec<u8>, ClientError> {
     let failed = |why: String| ClientError::new(format!("ERR Rewriting config file: {why}"));
     let broken = |file::LineError { line, why }| failed(format!("line {line}: {why}"));
-    let mut before = Config::default();
+    let (mut before, original) = (Config::default(), &file::with_line_feeds(original));
     apply_file(original, format, &mut before).map_err(broken)?;
     let text = match format {
         Format::Toml => {

@@ -23,7 +23,8 @@ impl Format {
             return Format::Toml;
         }
         let text = String::from_utf8_lossy(without_mark(text));
-        let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let mut lines =
+            text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let Some(line) = lines.next() else { return Format::Toml };
         let word = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_');
         match word.trim_start().as_bytes() {
@@ -68,6 +69,12 @@ pub(super) struct LineError {
 /// The text without the byte-order mark that some editors write first.
 pub(super) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
+/// The text with LF in place of each CR that ends a line by itself. Otherwise a first comment would hide the whole file.
+pub(super) fn with_line_feeds(text: &[u8]) -> Vec<u8> {
+    let ends_line = |at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
+    (0..text.len()).map(|at| if ends_line(at) { b'\n' } else { text[at] }).collect()
 }
 
 pub(super) fn utf8(text: &[u8]) -> Result<&str, LineError> {

@@ -15,6 +15,8 @@ const PASSWORDS: [&str; 2] = ["requirepass", "masterauth"];
 pub(super) struct Flags {
     pub file: Option<PathBuf>,
     pub values: Vec<(&'static Param, String)>,
+    /// `--print-config`.
+    pub prints: bool,
 }
 
 /// The options of `haypile server`.
@@ -28,7 +30,7 @@ pub fn command() -> Command {
     let print = Arg::new("print-config")
         .long("print-config")
         .action(ArgAction::SetTrue)
-        .help("Print a configuration file with every key and its default, and exit.");
+        .help("Print a TOML file with every key, and exit. It has the values of --config and of other flags, passwords too.");
     let password = Arg::new("password-env")
         .long("password-env")
         .value_name("VARIABLE")
@@ -70,16 +72,13 @@ pub(super) fn parse(args: impl Iterator<Item = OsString>) -> Result<Flags, Confi
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ConfigError::Asked(error.to_string()),
         _ => ConfigError::Usage(error.to_string()),
     })?;
-    if matches.get_flag("print-config") {
-        return Err(ConfigError::Asked(toml_file::default_file()));
-    }
-    let file = matches.remove_one("config");
+    let (file, prints) = (matches.remove_one("config"), matches.get_flag("print-config"));
     let password = matches.remove_one("password-env").map(password_in).transpose()?;
     let given = |param: &'static Param| {
         let password = password.clone().filter(|_| PASSWORDS.contains(&param.flag));
         matches.remove_one(param.flag).or(password).map(|value| (param, value))
     };
-    Ok(Flags { file, values: PARAMS.iter().filter_map(given).collect() })
+    Ok(Flags { file, prints, values: PARAMS.iter().filter_map(given).collect() })
 }
 
 fn password_in(variable: String) -> Result<String, ConfigError> {

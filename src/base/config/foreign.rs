@@ -63,6 +63,7 @@ fn parse_line(line: &[u8], number: usize, format: Format) -> Result<Option<Line>
     } else {
         let words = words(line).ok_or_else(|| wrong("unbalanced quotes"))?;
         let [key, values @ ..] = words.as_slice() else { return Ok(None) };
+        check_count(&String::from_utf8_lossy(key), values).map_err(|why| wrong(&why))?;
         // Behind a user's name, a word in quotes may be a password with blanks, or no text at all.
         let is_password =
             |at, word: &[u8]| at > 0 && key.eq_ignore_ascii_case(USER.as_bytes()) && word.starts_with(b">");
@@ -74,6 +75,40 @@ fn parse_line(line: &[u8], number: usize, format: Format) -> Result<Option<Line>
     };
     let key = String::from_utf8_lossy(&key).trim().to_ascii_lowercase();
     Ok(Some(Line { number, key: redis_values::redis_name(&key).to_owned(), value, origin: String::new() }))
+}
+
+/// The keys of the parameters whose value may be several words without quotes.
+const LISTS: [&str; 10] = [
+    "admin_hosts",
+    "bind",
+    "client_limits",
+    "client_output_buffer_limit",
+    "cluster_backup_skip_tables",
+    "data_dirs",
+    "pin_cpus",
+    "tls_protocols",
+    "userblacklist",
+    REPLICAOF,
+];
+
+/// As in Redis, `#` begins a comment only at the start of a line. So `requirepass tea # ours` must not set a password.
+fn check_count(key: &str, values: &[Vec<u8>]) -> Result<(), String> {
+    let key = key.to_ascii_lowercase();
+    let param = Param::by_wire_name(redis_values::redis_name(&key)).map(|(param, _)| param.key);
+    let has_comment = values.iter().skip(1).any(|word| word.starts_with(b"#"));
+    let is_wrong = match param {
+        // A user's rules may have hashes of passwords, which begin with `#`.
+        Some(USERS) => false,
+        Some(list) if LISTS.contains(&list) => has_comment,
+        Some(_) => values.len() != 1,
+        None => key == INCLUDE && values.len() != 1,
+    };
+    let hint = if has_comment {
+        "a comment needs a line of its own"
+    } else {
+        "it takes one, in quotes if it has blanks"
+    };
+    if is_wrong { Err(format!("{key}: wrong number of arguments: {hint}")) } else { Ok(()) }
 }
 
 const INCLUDE: &str = "include";
@@ -102,10 +137,13 @@ fn lines(text: &[u8], format: Format, dir: &mut PathBuf, files: &mut usize) -> R
             }
             let text = fs::read(&path).map_err(|error| line.wrong(format!("{}: {error}", path.display())))?;
             let place = |number| format!("{}, line {number}: ", path.display());
-            let inner = lines(&text, format, dir, files).map_err(|wrong| match *files > INCLUDED_MAX {
-                true => LineError { line: line.number, ..wrong },
-                false => line.wrong(place(wrong.line) + &wrong.why),
-            })?;
+            let inner =
+                lines(&file::with_line_feeds(&text), format, dir, files).map_err(|wrong| {
+                    match *files > INCLUDED_MAX {
+                        true => LineError { line: line.number, ..wrong },
+                        false => line.wrong(place(wrong.line) + &wrong.why),
+                    }
+                })?;
             let placed = |of: Line| Line { number: line.number, origin: place(of.number) + &of.origin, ..of };
             all.extend(inner.into_iter().map(placed));
         }

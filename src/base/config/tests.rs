@@ -389,6 +389,11 @@ fn mistakes_in_foreign_files_are_refused_with_their_line() {
         ("port 1\ninclude /nowhere/other.conf\n", 2, "/nowhere/other.conf: No such file"),
         ("port abc\n", 1, "port: argument couldn't be parsed into an integer"),
         ("port 1\nrequirepass \"open\n", 2, "unbalanced quotes"),
+        ("port 1\nrequirepass tea # ours\n", 2, "a comment needs a line of its own"),
+        ("port 1\nbind 127.0.0.1 # ours\n", 2, "a comment needs a line of its own"),
+        ("port 1\nmasterauth green tea\n", 2, "wrong number of arguments"),
+        ("port 1\nrequirepass\n", 2, "wrong number of arguments"),
+        ("# ours\rport 1\rport abc\r", 3, "port: argument couldn't be parsed"),
         ("port : 1\nnonsense\n", 2, "expected `key : value`"),
         ("port : 1\nexpire-logs-nums : many\n", 2, "expire-logs-nums: argument couldn't"),
     ] {
@@ -399,6 +404,30 @@ fn mistakes_in_foreign_files_are_refused_with_their_line() {
             other => panic!("{text}: {other:?}"),
         }
     }
+}
+
+#[test]
+fn lines_may_end_with_a_carriage_return() {
+    for (ending, text) in [
+        (".conf", "# ours\rport 7000\rrequirepass tea\r"),
+        (".conf", "# ours\rport : 7000\rrequirepass : tea\r"),
+        (".toml", "# ours\rport = 7000\rrequirepass = \"tea\"\r"),
+    ] {
+        let config = load_text(ending, text, &[]).unwrap().config;
+        assert_eq!((config.port, config.requirepass.as_bytes()), (7000, &b"tea"[..]), "{text:?}");
+    }
+}
+
+#[test]
+fn the_printed_file_has_what_the_given_file_and_the_flags_say() {
+    let flags = ["--print-config", "--timeout", "9"];
+    let Err(ConfigError::Asked(printed)) = load_text(".conf", "port 7000\nrequirepass \"t e a\"\n", &flags)
+    else {
+        panic!("nothing is printed");
+    };
+    let config = load_text(".toml", printed, &[]).unwrap().config;
+    assert_eq!((config.port, config.requirepass.as_bytes(), config.timeout_s), (7000, &b"t e a"[..], 9));
+    assert!(matches!(load_text(".conf", "port abc\n", &flags), Err(ConfigError::Line { .. })));
 }
 
 #[test]

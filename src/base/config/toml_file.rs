@@ -3,7 +3,7 @@
 use super::file::{LineError, append, line_of, unknown_key};
 use super::param::{Change, PARAMS, Param};
 use super::value::Kind;
-use super::{Config, Group};
+use super::{Config, Group, Ignored, NOT_GIVEN};
 use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
@@ -113,18 +113,26 @@ pub(super) fn rewrite(text: &str, before: &Config, now: &Config) -> Result<Vec<u
     Ok(out)
 }
 
-/// A file with every parameter at its default, commented out.
-pub(super) fn default_file() -> String {
-    let defaults = Config::default();
-    let mut out =
-        String::from("# haypile: every key, with its default. Each is also a flag of `haypile server`.\n");
+/// A file with every parameter. Those at their defaults are commented out. `given` has nothing that is computed at startup.
+pub(super) fn printed(given: &Config, ignored: &[Ignored]) -> String {
+    let (defaults, mut given) = (Config::default(), given.clone());
+    if given.binlog_retention_bytes == NOT_GIVEN {
+        given.binlog_retention_bytes = defaults.binlog_retention_bytes;
+    }
+    let mut out = String::from(
+        "# haypile: every key. Defaults are commented out. Each is also a flag of `haypile server`.\n",
+    );
+    for line in ignored {
+        out.push_str(&format!("# {}\n", line.to_string().replace(char::is_control, " ")));
+    }
     let mut group: Option<Group> = None;
     for param in PARAMS {
         if group.replace(param.group) != Some(param.group) {
             out.push_str(&format!("\n# == {} ==\n", param.group.title()));
         }
         out.push_str(&format!("\n# {}\n", describe(param)));
-        out.push_str(&format!("# {} = {}\n", param.key, written(param, &defaults)));
+        let mark = if param.show(&given) == param.show(&defaults) { "# " } else { "" };
+        out.push_str(&format!("{mark}{} = {}\n", param.key, written(param, &given)));
     }
     out
 }
