@@ -36,6 +36,7 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, Slot, TableId, tag_of};
 use haypile_engine::scheduler::messages::{CodisRequest, CoreRequest, KeyMove, KeysToMove};
+use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::session::Session;
 use haypile_io::peer::client::{Client, Value};
 use haypile_io::peer::is_own_address;
@@ -44,6 +45,7 @@ use own_keys::{names, size_of, some_of_slot, tagged, with_siblings};
 use rustc_hash::FxHashSet;
 use state::{Connected, MoveState, TableMoves, UnderWay};
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,14 +103,19 @@ pub(crate) fn recall(context: &Rc<CodisContext>) {
             (context.clone(), context.tables.of(table, || next_client_id(&context.cores.shared)));
         tokio::task::spawn_local(async move { of.recall(&context).await })
     };
-    let tasks: Vec<_> = sent::tables(&context.cores.node.data_dir).into_iter().map(begin).collect();
     let published = context.cores.published.clone();
+    let give_up = move |published: &Published, error: &dyn Display| {
+        tracing::error!(%error, "it is unknown which keys have old copies on another node");
+        // This node now knows as little about sent keys as a promoted replica does.
+        published.note_promotion();
+    };
+    let tables =
+        sent::find_tables(&context.cores.node.data_dir).inspect_err(|error| give_up(&published, error));
+    let tasks: Vec<_> = tables.unwrap_or_default().into_iter().map(begin).collect();
     tokio::task::spawn_local(async move {
         for task in tasks {
             if let Err(error) = task.await.unwrap_or(Err(MoveError::Cancelled)) {
-                tracing::error!(%error, "it is unknown which keys have old copies on another node");
-                // This node now knows as little about sent keys as a promoted replica does.
-                published.note_promotion();
+                give_up(&published, &error);
             }
         }
         published.set_recalls(false);

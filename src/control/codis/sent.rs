@@ -27,11 +27,17 @@ fn path(data_dir: &Path, table: TableId) -> PathBuf {
     data_dir.join(format!("{NAME}{}", table.0))
 }
 
-/// The databases that have a file.
+/// Internal: the databases that have a file.
+#[doc(hidden)]
+pub fn find_tables(data_dir: &Path) -> io::Result<Vec<TableId>> {
+    let files = fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()?;
+    let table = |file: &fs::DirEntry| file.file_name().to_str()?.strip_prefix(NAME)?.parse().ok();
+    Ok(files.iter().filter_map(table).map(TableId).collect())
+}
+
+#[deprecated(note = "it takes a directory that cannot be read for an empty one")]
 pub fn tables(data_dir: &Path) -> Vec<TableId> {
-    let files = fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let table = |file: fs::DirEntry| file.file_name().to_str()?.strip_prefix(NAME)?.parse().ok();
-    files.filter_map(table).map(TableId).collect()
+    find_tables(data_dir).unwrap_or_default()
 }
 
 /// Adds the names of keys that are about to be sent. `afresh` says that no other key has a copy there, so the
@@ -85,7 +91,10 @@ pub async fn read(data_dir: &Path, table: TableId) -> io::Result<BTreeSet<Bytes>
 /// later, it does not know which keys were sent. A marker file keeps a later start from assuming that none
 /// were.
 pub fn note_replicating(data_dir: &Path) {
-    tables(data_dir).into_iter().for_each(|table| remove(data_dir, table));
+    match find_tables(data_dir) {
+        Ok(tables) => tables.into_iter().for_each(|table| remove(data_dir, table)),
+        Err(error) => tracing::warn!(%error, "old lists of keys that were sent to another node stay"),
+    }
     let path = data_dir.join(WAS_REPLICA_FILE);
     tokio::task::spawn_blocking(move || {
         if !path.exists()
@@ -114,17 +123,18 @@ mod tests {
             names.iter().map(|name| Bytes::from_static(name)).collect()
         });
         let at = |port| Peer { host: "10.0.0.1".into(), port };
-        assert!(tables(dir.path()).is_empty());
+        assert!(find_tables(dir.path()).unwrap().is_empty());
         note(dir.path(), table, &at(1), &names(&[b"old"]), true).await;
         note(dir.path(), table, &at(2), &names(&[b"a\r\n", b""]), true).await;
         note(dir.path(), table, &at(3), &names(&[b"c"]), false).await;
         let file = path(dir.path(), table);
         let slot_move = fs::read(&file).expect("it is there");
         fs::write(&file, [&slot_move[..], b"*2\r\n$10\r\n10.0"].concat()).expect("it is writable");
-        assert_eq!(tables(dir.path()), [table]);
+        assert_eq!(find_tables(dir.path()).unwrap(), [table]);
+        assert!(find_tables(&file).is_err(), "what cannot be listed is not empty");
         let sent = read(dir.path(), table).await.expect("it is there");
         assert_eq!(sent, BTreeSet::from_iter(names(&[b"a\r\n", b"", b"c"])));
         note_replicating(dir.path());
-        assert!(tables(dir.path()).is_empty());
+        assert!(find_tables(dir.path()).unwrap().is_empty());
     }
 }

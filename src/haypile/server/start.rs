@@ -314,7 +314,9 @@ fn node_shared(
     incomplete::recall(&data.path, published, config.instance_mode == InstanceMode::Sharding)
         .map_err(|error| Fault::new("reading the file `incomplete`", error))?;
     lost_slots::check(&data.path).map_err(|why| Fault::new("reading which slots were lost", why))?;
-    published.set_recalls(!sent::tables(&data.path).is_empty());
+    let sent =
+        sent::find_tables(&data.path).map_err(|error| Fault::new("listing the data directory", error))?;
+    published.set_recalls(!sent.is_empty());
     // This holds until the replication thread has counted the replicas.
     published.set_good_replicas(config.max_lag_ms().map(|_| 0));
     let status = Arc::new(SharedStatus::of(published.clone()));
