@@ -106,7 +106,7 @@ pub enum Event {
     Function,
     /// A key, or a part of a large collection. `Tokenizer::key` returns it.
     Key,
-    /// Something that is left out: see `Tokenizer::without_modules`.
+    /// Something that is left out: see `Tokenizer::without_modules`. A module's auxiliary record always is, as it is no key.
     Skipped(Unsupported),
     /// The end of the file. The checksum is right, or missing.
     End,
@@ -236,6 +236,8 @@ pub struct Tokenizer {
     skips: bool,
     skipped: u64,
     skip: Option<Skip>,
+    /// The module whose auxiliary record is being passed.
+    auxiliary: Option<String>,
     held: Option<HeldValue>,
     /// Classes of a key's metadata that have not begun.
     classes_left: u64,
@@ -261,6 +263,7 @@ impl Tokenizer {
             skips: false,
             skipped: 0,
             skip: None,
+            auxiliary: None,
             held: None,
             classes_left: 0,
         }
@@ -499,11 +502,14 @@ impl Tokenizer {
 
     fn pass(&mut self, mut skip: Skip) -> Result<Parsed, Flaw> {
         self.consumed = skip.pass(&self.buffer).map_err(|_| Flaw::Content)?;
-        if skip.is_done() {
-            return Ok(Parsed::Nothing);
+        if !skip.is_done() {
+            self.skip = Some(skip);
+            return Ok(Parsed::More);
         }
-        self.skip = Some(skip);
-        Ok(Parsed::More)
+        let module = self.auxiliary.take().filter(|_| skip.has_passed_content());
+        self.skipped += u64::from(module.is_some());
+        Ok(module
+            .map_or(Parsed::Nothing, |name| Parsed::Event(Event::Skipped(Unsupported::ModuleData(name)))))
     }
 
     fn hold(&mut self, HeldValue { mut skip, mut value }: HeldValue) -> Result<Parsed, Flaw> {
@@ -571,8 +577,8 @@ impl Tokenizer {
             }
             code::MODULE_AUX => {
                 let module = source.length().map_err(|_| Flaw::Content)?;
-                return self
-                    .unsupported(Unsupported::ModuleData(foreign::module_name(module)), Skip::module());
+                (self.auxiliary, self.skip) = (Some(foreign::module_name(module)), Some(Skip::module()));
+                return Ok(Parsed::Nothing);
             }
             code::KEY_METADATA => {
                 self.classes_left = source.length().map_err(|_| Flaw::Content)?;

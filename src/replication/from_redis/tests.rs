@@ -153,6 +153,26 @@ fn a_large_collection_comes_in_parts_that_restore_takes() {
     assert_eq!(last, Some((b"next".to_vec(), ValuePart::Whole, None, text("x"))));
 }
 
+fn module_id(name: &str) -> Vec<u8> {
+    let characters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let position = |character| characters.find(character).expect("a character of names") as u64;
+    let id = name.chars().fold(0, |id, character| id << 6 | position(character)) << 10 | 3;
+    [&[0x81][..], &id.to_be_bytes()].concat()
+}
+
+#[test]
+fn the_auxiliary_record_of_a_module_is_passed_over_and_named_unless_it_is_empty() {
+    let named = Told::Skipped(Unsupported::ModuleData("scdtype00".into()));
+    // RediSearch stores the number of its indexes, and then each of them.
+    for (fields, skipped) in [(&b"\x02\0"[..], vec![]), (b"\x02\x01\x05\x03idx", vec![named])] {
+        let record = [b"\xf7", &module_id("scdtype00")[..], b"\x02\x01", fields, b"\0"].concat();
+        for size in [1, 1000] {
+            let (events, ..) = tokens(&file(&[&record, &entry(b"k", &text("v"))]), || size).unwrap();
+            assert_eq!(events[1..], [&skipped[..], &[Told::Key, Told::End]].concat());
+        }
+    }
+}
+
 #[test]
 fn what_cannot_be_taken_is_named() {
     assert_eq!(flaw(b"KEYDB0010..."), Flaw::Magic("KEYDB0010".into()));
@@ -164,14 +184,10 @@ fn what_cannot_be_taken_is_named() {
     assert_eq!(flaw(&file(&[b"\xf6\0"])), Flaw::Code(0xf6));
     assert_eq!(flaw(&file(&[b"\x08\x01k\0"])), Flaw::Kind { key: "k".into(), kind: 8 });
     let module = "MBbloomCF".to_string();
-    let characters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let position = |character| characters.find(character).expect("a character of names") as u64;
-    let id = module.chars().fold(0, |id, character| id << 6 | position(character)) << 10 | 3;
-    let id = [&[0x81][..], &id.to_be_bytes()].concat();
-    let value =
-        Flaw::Unsupported(Unsupported::Key { db: 0, key: b"k".to_vec(), kind: Type::Module(module.clone()) });
+    let id = module_id(&module);
+    let value = Flaw::Unsupported(Unsupported::Key { db: 0, key: b"k".to_vec(), kind: Type::Module(module) });
     assert_eq!(flaw(&file(&[b"\x07\x01k", &id, b"\0"])), value);
-    assert_eq!(flaw(&file(&[b"\xf7", &id])), Flaw::Unsupported(Unsupported::ModuleData(module)));
+    assert_eq!(flaw(&file(&[b"\xf7", &id, b"\x09"])), Flaw::Content);
     let mut damaged = sample();
     damaged[40] ^= 1;
     assert!(matches!(flaw(&damaged), Flaw::Checksum | Flaw::Content));

@@ -87,6 +87,8 @@ pub struct Skip {
     bytes_left: u64,
     /// Elements of an array that have not begun.
     elements_left: u64,
+    /// How many fields of a module were other than the number 0.
+    filled_fields: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +108,7 @@ enum Next {
 impl Skip {
     /// For what stands behind the id of a module, or behind a class of metadata.
     pub fn module() -> Skip {
-        Skip { next: Next::Opcode, bytes_left: 0, elements_left: 0 }
+        Skip { next: Next::Opcode, bytes_left: 0, elements_left: 0, filled_fields: 0 }
     }
 
     pub fn array() -> Skip {
@@ -115,6 +117,13 @@ impl Skip {
 
     pub fn is_done(&self) -> bool {
         matches!(self.next, Next::End) && self.bytes_left == 0
+    }
+
+    /// Internal: whether a module's auxiliary record had anything but counts of 0. Its first field is Redis's own, and says
+    /// when it is loaded.
+    #[doc(hidden)]
+    pub fn has_passed_content(&self) -> bool {
+        self.filled_fields > 1
     }
 
     /// Returns how many of these bytes it has passed. The others must be given again.
@@ -152,7 +161,10 @@ impl Skip {
                 5 => Next::Field(Step::Text),
                 _ => return Err(Refused::Content),
             },
-            Next::Field(_) => Next::Opcode,
+            Next::Field(step) => {
+                self.filled_fields += u64::from(!matches!(step, Step::Number) || number()? != 0);
+                Next::Opcode
+            }
             Next::Length => {
                 self.elements_left = number()?;
                 Next::HasInsertIndex
