@@ -18,6 +18,7 @@ mod cores;
 mod crowded;
 mod damage;
 mod databases;
+mod departed;
 mod differing;
 mod distributed;
 mod distributed_faults;

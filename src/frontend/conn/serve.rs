@@ -8,7 +8,7 @@ use super::checks;
 use super::client::affinity::MoveBudget;
 use super::client::backpressure::MemoryWaits;
 use super::client::connection::{ConnIndex, Connection};
-use super::client::{counts, encrypted, fairness, limited, reserve};
+use super::client::{counts, departure, encrypted, fairness, limited, reserve};
 use super::core::Core;
 use super::lane::LaneMessage;
 use super::nodes::forward::links::windows;
@@ -269,11 +269,8 @@ impl Serving {
                 }
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
-                Some(index) if error.is_none() => self.half_closed(index),
-                Some(index) => {
-                    fairness::run_rest(&mut self.core, index);
-                    self.close(index)?;
-                }
+                Some(index) if error.is_none() => departure::half_closed(&mut self.core, index),
+                Some(index) => departure::broken(self, index)?,
                 None => self.ring.close(socket)?,
             },
             RingEvent::AcceptFailed { error, .. } => {
@@ -290,28 +287,6 @@ impl Serving {
             RingEvent::Tick => {}
         }
         Ok(())
-    }
-
-    /// The peer sends no more. Commands received before still run and are answered.
-    fn half_closed(&mut self, index: ConnIndex) {
-        let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
-        let connection = &mut self.core.connections[index];
-        connection.ended = true;
-        // But no more commands run of a Redis that this node no longer replicates from.
-        connection.closing |= connection.session.is_primary;
-        // TCP does not tell whether the client still reads. One that does closes its side right after its last command.
-        let is_late = monotonic_ms >= connection.session.last_command_ms + limits::HALF_CLOSE_WITHIN_MS;
-        if is_late || connection.session.is_forwarded {
-            connection.session.awaits_keys = None;
-            // Other nodes end their search when the client's links close. But no command behind KEYS may be dropped.
-            if !connection.blocked
-                && connection.pending.runs(|name| name == "keys")
-                && self.core.spreads.has_any_of(connection.id)
-            {
-                self.core.connections.close_now(index);
-            }
-        }
-        self.core.connections.queue_output(index);
     }
 
     /// The client is not idle.

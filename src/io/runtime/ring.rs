@@ -267,11 +267,6 @@ impl SocketRing {
         options::send_queue(&self.known(id)?.stream)
     }
 
-    /// Whether the peer has closed its side or the connection is broken. While a socket is not read, no event says so.
-    pub fn has_peer_closed(&self, id: SocketId) -> io::Result<bool> {
-        options::has_peer_closed(&self.known(id)?.stream)
-    }
-
     /// Keeps the connection open until the process has ended, even if the socket is closed.
     pub fn keep_open(&self, id: SocketId) -> io::Result<()> {
         // This descriptor is leaked on purpose: the kernel closes it when the process ends.

@@ -12,7 +12,7 @@
 //! the memory, and none could be completed. If the clients that hold the memory make no progress, a waiting client gets
 //! its grant anyway, and `maxmemory-clients` then disconnects those that hold the most.
 
-use super::connection::{ConnIndex, Connection, Connections};
+use super::connection::{ConnIndex, Connection, Connections, WaitsFor};
 use super::memory::WAIT_MAX_MS;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
@@ -57,7 +57,7 @@ pub fn steer(
     let output = pending.out.len();
     let awaits_reader = has_much && (output >= output_max || pending.out.is_long());
     let needs_grant = input > 0 && (awaits_reader || !connection.blocked);
-    let reads_on = connection.waits_long
+    let reads_on = connection.waits_for == WaitsFor::Others
         && input < WAITING_INPUT_MAX_BYTES.min(query_buffer_limit as usize / 4)
         && connection.is_evictable()
         && connections.memory.is_plentiful();

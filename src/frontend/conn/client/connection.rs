@@ -48,6 +48,18 @@ pub(crate) enum Starved {
     OfCapacity,
 }
 
+/// What the unanswered commands of a connection, and those behind them, wait for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WaitsFor {
+    /// All have begun, and will end.
+    Nothing,
+    /// Earlier commands, or their turn. WAIT and a blocking command at another node count as that at first, because they
+    /// are often answered at once.
+    Server,
+    /// A key, replicas, a rate limit or the end of a pause. That may last, so the client may give up.
+    Others,
+}
+
 /// A command that was forwarded to another node.
 #[derive(Debug)]
 pub struct RemoteCommand {
@@ -90,10 +102,14 @@ pub struct Connection {
     /// A command has waited in vain for its slot. Those that had arrived by then do not each wait as long again.
     pub(crate) has_waited_in_vain: bool,
     pub paused: bool,
-    /// Its input waits for a key, for replicas or for the end of a pause, so the client may give up.
-    pub(super) waits_long: bool,
-    /// The client sends nothing more. What it has sent still runs.
+    /// As of the last time that its output was visited. Kept only while it has input that waits, or has ended.
+    pub(super) waits_for: WaitsFor,
+    /// The client sends nothing more: see `departure.rs`.
     pub ended: bool,
+    /// It has ended, and its socket is closed. Replies are dropped.
+    pub(super) is_broken: bool,
+    /// Of a link: this side is closed once all output is sent.
+    pub(crate) is_half_closing: bool,
     /// Runs no more commands, and is closed once all replies are sent.
     pub closing: bool,
     /// Is closed at the end of this turn, even with replies outstanding.
@@ -159,7 +175,9 @@ impl Connection {
             move_to: None,
             leaving: false,
             over_soft_since_ms: None,
-            waits_long: false,
+            waits_for: WaitsFor::Nothing,
+            is_broken: false,
+            is_half_closing: false,
             ahead_bytes: 0,
             sending_bytes: 0,
             counted_bytes: 0,
@@ -196,8 +214,12 @@ impl Connection {
 
     /// Whether the next reply may never come: it is that of WAIT, or of a blocking command at another node.
     pub fn may_wait_forever(&self) -> bool {
-        self.pending.awaits_replicas()
-            || self.forwarded.iter().any(|of| of.waits && self.pending.awaits(of.seq))
+        self.pending.awaits_replicas() || self.blocking_link().is_some()
+    }
+
+    /// The link on which an unanswered blocking command was last sent.
+    pub(crate) fn blocking_link(&self) -> Option<u64> {
+        self.forwarded.iter().find(|of| of.waits && self.pending.awaits(of.seq)).map(|of| of.link)
     }
 
     /// Whether the connection is between two commands: every reply sent, no partial command read, not
@@ -210,7 +232,8 @@ impl Connection {
     /// Whether nothing is left to do for this connection when a send has completed.
     pub fn is_served(&self) -> bool {
         let is_counted = self.ahead_bytes > 0 || self.counted_bytes > limits::INPUT_KEEP_BYTES;
-        self.is_quiet() && self.tls.is_none() && self.over_soft_since_ms.is_none() && !is_counted
+        let has_more = self.tls.is_some() || self.is_half_closing;
+        self.is_quiet() && !has_more && self.over_soft_since_ms.is_none() && !is_counted
     }
 
     /// The memory of its buffers, and of the commands that it has queued since MULTI.
@@ -614,9 +637,9 @@ impl Connections {
     }
 
     /// Queues the connections whose sockets are not being read: other connections may have freed the memory
-    /// that they wait for.
+    /// that they wait for. And those that have ended, whose WAIT may have turned out to block.
     pub fn queue_paused(&mut self) {
-        self.select(|of| of.paused).into_iter().for_each(|index| self.queue_output(index));
+        self.select(|of| of.paused || of.ended).into_iter().for_each(|index| self.queue_output(index));
     }
 
     /// The connections whose output is queued. The caller returns the list with `give_back`.

@@ -30,8 +30,7 @@ pub(crate) fn begin_slice(core: &mut Core, index: ConnIndex) -> Option<TimeSlice
     Some(TimeSlice::begin(core.timing.last_moment()))
 }
 
-/// Runs what a client whose connection has broken would have run already, had it not waited for others. As with Redis,
-/// a client may send a pipeline and close without reading.
+/// Runs what a node whose connection has broken would have run already, had it not waited for others.
 pub(crate) fn run_rest(core: &mut Core, index: ConnIndex) {
     let connection = &mut core.connections[index];
     let mut has_waited = std::mem::take(&mut connection.paced_until_ms) > 0;

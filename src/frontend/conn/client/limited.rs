@@ -30,11 +30,7 @@ fn decide(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Decis
         return Decision::Run;
     }
     let (connection, monotonic_ms) = (&mut core.connections[index], core.owner.context.clock.monotonic_ms());
-    let decision = core.holding.limiter.decide(connection.id, &mut connection.session, args, monotonic_ms);
-    // A waiting client that has closed its side is disconnected, as under CLIENT PAUSE. Otherwise clients that have
-    // given up could use up `maxclients`.
-    connection.closing |= connection.ended && matches!(decision, Decision::Wait);
-    decision
+    core.holding.limiter.decide(connection.id, &mut connection.session, args, monotonic_ms)
 }
 
 /// Handles a command that is over a limit. `None`: it may run.

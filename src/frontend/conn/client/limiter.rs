@@ -66,6 +66,9 @@ impl Limiter {
         args: &Args<'_>,
         monotonic_ms: u64,
     ) -> Decision {
+        if let Some(limited) = &session.limited {
+            self.waiting.remove(&(limited.due_ms, conn));
+        }
         let meters = self.meters(session);
         if meters.iter().all(Option::is_none) {
             session.limited = None;
@@ -83,12 +86,16 @@ impl Limiter {
             limited.awaits_reply = true;
             return Decision::Run;
         }
-        self.waiting.remove(&(limited.due_ms, conn));
         limited.due_ms = monotonic_ms + wait_ms.min(RECHECK_MS);
         self.waiting.insert((limited.due_ms, conn));
         // A client that waits for its limit must not count as idle.
         session.last_command_ms = monotonic_ms;
         Decision::Wait
+    }
+
+    /// Whether a command of this connection waits for its limit.
+    pub fn holds(&self, conn: u64, session: &Session) -> bool {
+        session.limited.as_ref().is_some_and(|limited| self.waiting.contains(&(limited.due_ms, conn)))
     }
 
     pub fn retry_at(&mut self, due_ms: u64, conn: u64) {

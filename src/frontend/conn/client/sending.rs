@@ -1,47 +1,11 @@
 //! The end of a turn: replies that may leave are sent to their connections.
 
-use super::connection::ConnIndex;
+use super::connection::{ConnIndex, WaitsFor};
 use super::pending::{LogWait, Out};
-use super::{backpressure, encrypted, limited};
+use super::{backpressure, departure, encrypted, limited};
 use crate::conn::core::Core;
 use crate::conn::serve::Serving;
 use haypile_base::error::ClientError;
-use haypile_base::limits::HALF_CLOSE_WITHIN_MS;
-use haypile_base::resp::reply::Reply;
-use haypile_io::runtime::ring::SocketRing;
-
-/// Begins to close a connection whose client has left, and ends its wait.
-fn close_if_gone(core: &mut Core, ring: &SocketRing, index: ConnIndex) {
-    let connection = &core.connections[index];
-    let (conn, ended) = (connection.id, connection.ended && !connection.leaving);
-    // As in Redis, once a client has closed its side, nothing runs behind a blocking command, and nothing
-    // that a pause holds back.
-    let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
-    let is_over = || !connection.blocked && !core.execs.any_of(conn);
-    if ended && (is_over() || connection.may_wait_forever() || is_paused || core.sleeps(conn)) {
-        core.connections[index].closing = true;
-    }
-    let waits_long =
-        core.connections[index].blocked && (is_paused || core.sleeps(conn) || is_reply_late(core, index));
-    let connection = &mut core.connections[index];
-    connection.waits_long = waits_long;
-    if waits_long && connection.paused {
-        // If the poll is interrupted, it is repeated within a second.
-        connection.closing |= ring.has_peer_closed(connection.socket).unwrap_or(false);
-    }
-    if connection.closing && !core.waits.is_empty() {
-        // Without a reply, as in Redis: nil would mean to the client that its time was over.
-        core.end_wait(conn, Some(Reply::Silent));
-    }
-}
-
-/// WAIT and a blocking command at another node are often answered at once. Only time tells that they block.
-fn is_reply_late(core: &Core, index: ConnIndex) -> bool {
-    let (connection, monotonic_ms) = (&core.connections[index], core.owner.context.clock.monotonic_ms());
-    let has_waited =
-        connection.waits_long || monotonic_ms >= connection.session.last_command_ms + HALF_CLOSE_WITHIN_MS;
-    has_waited && connection.may_wait_forever()
-}
 
 impl Serving {
     /// Sends the replies that may leave, closes connections that are done, and resumes reading from clients
@@ -74,7 +38,7 @@ impl Serving {
             return Ok(true);
         }
         let conn = connection.id;
-        close_if_gone(core, ring, index);
+        departure::close_if_over(core, ring, index);
         backpressure::steer(&mut core.connections, ring, index, core.node.config.client_query_buffer_limit)?;
         let connection = &mut core.connections[index];
         let owner = &core.owner;
@@ -93,7 +57,7 @@ impl Serving {
             return Ok(true);
         }
         // The ring may have ended a send whose event is still deferred.
-        if connection.sending_bytes > 0 || ring.sending(connection.socket) {
+        if connection.sending_bytes > 0 || !connection.is_broken && ring.sending(connection.socket) {
             return Ok(false);
         }
         let was_full = connection.pending.is_full();
@@ -111,28 +75,41 @@ impl Serving {
         if bytes.is_empty() && log_wait.is_some_and(|wait| owner.shard(wait.shard).has_failed()) {
             return self.break_off(index);
         }
-        let socket = connection.socket;
         let done = connection.pending.is_empty() || connection.may_wait_forever();
         let ends = connection.closing && done && connection.pending.out.is_empty();
         if connection.blocked && was_full && !connection.pending.is_full() {
             core.connections.retry(conn);
         }
         core.connections.await_output(index, log_wait, is_long);
-        core.owner.context.stats.output_bytes += bytes.len() as u64;
-        let Ok(bytes) = encrypted::encrypt(&mut core.connections[index], bytes, ends) else {
-            return Ok(true);
-        };
+        self.send(index, bytes, ends)
+    }
+
+    /// Returns whether the connection is to be closed now. `ends`: it is, once these bytes are sent.
+    #[inline]
+    fn send(&mut self, index: ConnIndex, bytes: Vec<u8>, ends: bool) -> std::io::Result<bool> {
+        let Serving { ring, core, .. } = self;
+        let (connection, context) = (&mut core.connections[index], &mut core.owner.context);
+        context.stats.output_bytes += bytes.len() as u64;
+        let half_closes = connection.is_half_closing
+            && connection.pending.out.is_empty()
+            && connection.tls.as_ref().is_none_or(|tls| !tls.is_handshaking());
+        let Ok(bytes) = encrypted::encrypt(connection, bytes, ends || half_closes) else { return Ok(true) };
         if bytes.is_empty() {
-            return Ok(ends);
+            connection.is_half_closing &= !half_closes;
+            return Ok(ends || half_closes && ring.half_close(connection.socket).is_err());
         }
-        core.owner.context.stats.sends += 1;
-        let connection = &mut core.connections[index];
+        connection.waits_for = WaitsFor::Nothing;
+        connection.session.last_command_ms = context.clock.monotonic_ms();
+        if connection.is_broken {
+            core.connections.queue_output(index);
+            return Ok(false);
+        }
+        context.stats.sends += 1;
         if connection.session.limited.is_some() {
             limited::charge_replies(connection, bytes.len());
         }
-        connection.waits_long = false;
-        (connection.sending_bytes, connection.session.last_command_ms) = (bytes.capacity(), monotonic_ms);
-        ring.send(socket, bytes)?;
+        connection.sending_bytes = bytes.capacity();
+        ring.send(connection.socket, bytes)?;
         Ok(false)
     }
 
@@ -141,6 +118,9 @@ impl Serving {
     #[cold]
     fn break_off(&mut self, index: ConnIndex) -> std::io::Result<bool> {
         let connection = &mut self.core.connections[index];
+        if connection.is_broken {
+            return Ok(true);
+        }
         connection.closing = true;
         connection.pending.out = Out::broken();
         let error = format!("-{}\r\n", ClientError::DISK_FAILED.0).into_bytes();

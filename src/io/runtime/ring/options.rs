@@ -1,8 +1,23 @@
 //! Socket options that the standard library does not offer.
 
+use super::{SocketId, SocketRing};
 use std::io;
+use std::net::Shutdown;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
+
+impl SocketRing {
+    /// Whether the peer has closed its side or the connection is broken. While a socket is not read, no event says so.
+    pub fn has_peer_closed(&self, id: SocketId) -> io::Result<bool> {
+        has_peer_closed(&self.known(id)?.stream)
+    }
+
+    /// Internal: closes this side of a connection, and goes on receiving. No send may be in flight.
+    #[doc(hidden)]
+    pub fn half_close(&self, id: SocketId) -> io::Result<()> {
+        self.known(id)?.stream.shutdown(Shutdown::Write)
+    }
+}
 
 /// Probes a silent peer after `idle` and gives up after about twice that time, as Redis does (anet.c). Zero
 /// disables it; the kernel takes no more than nine hours.
@@ -24,7 +39,7 @@ pub(super) fn last_sent(socket: impl AsFd) -> io::Result<Duration> {
     Ok(Duration::from_millis(u64::from(tcp_info(socket)?.tcpi_last_data_sent)))
 }
 
-pub(super) fn has_peer_closed(socket: impl AsFd) -> io::Result<bool> {
+fn has_peer_closed(socket: impl AsFd) -> io::Result<bool> {
     let mut watched = libc::pollfd { fd: socket.as_fd().as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
     // SAFETY: the pointer is to one pollfd that lives on this stack frame, and the count says one.
     let ready = unsafe { libc::poll(&raw mut watched, 1, 0) };

@@ -1,6 +1,6 @@
 //! Disconnects clients whose buffers take the node above `maxmemory-clients`.
 
-use super::{ConnIndex, Connection, Connections};
+use super::{ConnIndex, Connection, Connections, WaitsFor};
 use crate::conn::client::memory::BufferMemory;
 use std::cmp::Reverse;
 
@@ -13,8 +13,8 @@ impl Connection {
     fn eviction_rank(&self, memory: &BufferMemory) -> (bool, usize) {
         let is_stalled = self.is_stalled(memory.now_ms);
         // It was the server's choice to read far behind a waiting command.
-        let held_bytes =
-            self.counted_bytes.saturating_sub(if self.waits_long { self.input.held_bytes() } else { 0 });
+        let read_on = if self.waits_for == WaitsFor::Others { self.input.held_bytes() } else { 0 };
+        let held_bytes = self.counted_bytes.saturating_sub(read_on);
         let goes_last = self.sending_bytes == 0
             && self.pending.out.is_empty()
             && memory.is_little(held_bytes.max(self.parser.wanted_bytes().unwrap_or(0)))

@@ -179,14 +179,18 @@ async fn coordinate(
 }
 
 /// The reply if the command must not run: an EXEC whose watched keys may have changed unnoticed, or a blocking command
-/// whose client has disconnected, so that a popped item would be lost.
+/// whose client has disconnected, so that a popped item would be lost. Its first run is not dropped, as that of any command.
 fn reply_without_running(core: &Core, ticket: ReplyTicket, call: &OwnedCall) -> Option<Reply> {
     let is_gone = core.connections.by_id(ticket.conn()).is_none_or(|index| core.connections[index].closing);
     match call.command.spec.group {
         Group::Transactions if program::block::has_watched_keys(&call.call().args) => (is_gone
             || core.cluster.watches.has_ended(ticket.conn(), &core.forwarding))
         .then_some(Reply::NilArray),
-        _ => (is_gone && call.command.spec.has(flag::BLOCKING)).then_some(Reply::Silent),
+        _ => {
+            let has_run = core.waits.is_registered(ticket.conn());
+            let is_dropped = is_gone && (has_run || core.connections.by_id(ticket.conn()).is_none());
+            (is_dropped && call.command.spec.has(flag::BLOCKING)).then_some(Reply::Silent)
+        }
     }
 }
 

@@ -75,6 +75,8 @@ struct Link {
     client_id: Option<i64>,
     /// The link is closed when it is no longer in use.
     is_spent: bool,
+    /// Its client has left, so this side is closed behind the command: see `client/departure.rs`.
+    is_half_closed: bool,
     /// Several commands may be under way, and fences keep their order.
     is_ordered: bool,
     /// Set if the link's owner tracks keys on it.
@@ -156,6 +158,7 @@ impl Link {
             owner: None,
             client_id: None,
             is_spent: false,
+            is_half_closed: false,
             is_ordered: !is_dedicated,
             tracking: None,
             small: Vec::new(),
@@ -186,6 +189,11 @@ impl Link {
             link.send_setting(Sent::ClientId, &[b"CLIENT", b"ID"]);
         }
         link
+    }
+
+    fn is_dedicated_to(&self, conn: u64) -> bool {
+        let is_its = |sent: &Sent| matches!(sent, Sent::Passed(Passed::One(of)) if of.ticket.conn() == conn);
+        self.is_dedicated && self.sent.iter().any(is_its)
     }
 
     fn send_setting(&mut self, sent: Sent, words: &[&[u8]]) {
@@ -419,6 +427,7 @@ impl Forwarding {
                 node.shared.end_turn();
             }
             let Some(index) = link.conn.and_then(|conn| connections.by_id(conn)) else { continue };
+            connections[index].is_half_closing = link.is_half_closed;
             let pending = &mut connections[index].pending;
             link.ready.drain(..).for_each(|part| pending.interject(part));
             pending.interject_short(&link.small);
@@ -451,7 +460,8 @@ impl Forwarding {
             return received;
         }
         node.is_lost &= received.answered.is_empty();
-        if link.is_dedicated && was_busy && link.sent.is_empty() && link.owner.is_none() {
+        let is_free = link.owner.is_none() || link.is_half_closed;
+        if link.is_dedicated && was_busy && link.sent.is_empty() && is_free {
             match node.spare.len() < limits::FORWARD_SPARE_LINKS_MAX && !link.is_spent {
                 true => node.spare.push((number, None)),
                 false => self.end(number, connections),
@@ -473,8 +483,7 @@ impl Forwarding {
     /// Closes the dedicated link of a client that has disconnected, which cancels its command on the other
     /// node. The command may have been answered already, and the link may serve another client by now.
     pub fn abandon(&mut self, number: u64, conn: u64, connections: &mut Connections) {
-        let is_its = |sent: &Sent| matches!(sent, Sent::Passed(Passed::One(of)) if of.ticket.conn() == conn);
-        if self.links.get(&number).is_some_and(|link| link.is_dedicated && link.sent.iter().any(is_its)) {
+        if self.links.get(&number).is_some_and(|link| link.is_dedicated_to(conn)) {
             self.end(number, connections);
         }
     }
@@ -493,11 +502,11 @@ impl Forwarding {
 
     /// Forgets a link that has broken, or could not be made.
     pub fn lost(&mut self, number: u64) -> Option<LostLink> {
-        let Link { peer, sent, conn, .. } = self.remove(number)?;
+        let Link { peer, sent, conn, is_half_closed, .. } = self.remove(number)?;
         let node = self.nodes.entry(peer.clone()).or_default();
         node.shared.remove(number);
         node.spare.retain(|(link, _)| *link != number);
-        let is_first = !std::mem::replace(&mut node.is_lost, true);
+        let is_first = !is_half_closed && !std::mem::replace(&mut node.is_lost, true);
         let unanswered = sent.into_iter().filter_map(|sent| match sent {
             Sent::Passed(passed) => Some(passed),
             _ => None,

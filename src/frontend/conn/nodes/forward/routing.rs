@@ -315,7 +315,8 @@ impl Core {
     /// Makes a blocking XREAD wait from explicit ids on. `$` would stand for other ids after a move of the
     /// slot.
     fn wait_from(&mut self, mut forwarded: Forwarded, call: OwnedCall) {
-        let Some(index) = self.connections.by_id(forwarded.ticket.conn()) else { return };
+        let index = self.connections.by_id(forwarded.ticket.conn());
+        let Some(index) = index.filter(|_| !self.close_if_left(&forwarded)) else { return };
         let verdict = self.verdict(index, &call.call());
         forwarded.work = ForwardedWork::Call(call);
         match verdict {
@@ -358,6 +359,9 @@ impl Core {
         // The last commands come first: a read is not retried if it could see a later write of its client.
         let mut written = BTreeSet::new();
         for mut forwarded in apart(unanswered, &mut self.connections).into_iter().rev() {
+            if self.close_if_left(&forwarded) {
+                continue;
+            }
             // Each try at a node that does not answer takes long, and must not lead to more tries there.
             let failure_ms = match was_connected && why != NO_ANSWER || self.has_left(&forwarded.work, &peer)
             {
@@ -386,6 +390,15 @@ impl Core {
                 self.forward_later(forwarded);
             }
         }
+    }
+
+    /// Returns true for a blocking command whose client has left. It is not sent again, because it could take an item that
+    /// was pushed since.
+    fn close_if_left(&mut self, forwarded: &Forwarded) -> bool {
+        let index = self.connections.by_id(forwarded.ticket.conn());
+        let index =
+            index.filter(|index| forwarded.takes == Takes::UntilServed && self.connections[*index].ended);
+        index.map(|index| self.connections.close_gracefully(vec![index])).is_some()
     }
 
     fn forward_later(&mut self, forwarded: Forwarded) {
@@ -484,6 +497,9 @@ impl Core {
     /// where the map has the slot.
     fn forward_again(&mut self, mut forwarded: Forwarded, redirect: Option<&Arc<Peer>>) {
         let ticket = forwarded.ticket;
+        if self.close_if_left(&forwarded) {
+            return;
+        }
         // The command may be answered by now, if this is a share of a round that was given up.
         let Some(index) = self.connections.make_barrier(ticket) else { return };
         if !self.connections[index].pending.is_next(ticket.seq()) {

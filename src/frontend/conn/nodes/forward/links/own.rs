@@ -62,6 +62,20 @@ impl Forwarding {
         }
     }
 
+    /// Tells the other node that the client of a blocking command has left. That node answers the command if it can, and
+    /// otherwise closes the link. Returns false if the link no longer carries the command.
+    pub(crate) fn half_close(&mut self, number: u64, conn: u64, connections: &mut Connections) -> bool {
+        let Some(link) = self.links.get_mut(&number).filter(|link| link.is_dedicated_to(conn)) else {
+            return false;
+        };
+        if !link.is_half_closed {
+            (link.is_half_closed, link.is_spent) = (true, true);
+            self.open(number);
+            self.send(connections);
+        }
+        true
+    }
+
     /// Closes the dedicated links that no client has needed for a while.
     pub(crate) fn close_idle(&mut self, monotonic_ms: u64, connections: &mut Connections) {
         let is_idle = |(_, since_ms): &mut (u64, Option<u64>)| {

@@ -1,0 +1,106 @@
+//! What becomes of the commands of a client that has left: one that has closed its side, or whose connection has broken.
+//!
+//! There is one rule, that of Redis. All that has arrived runs, until a command waits for somebody else. That command and
+//! those behind it are dropped.
+
+use super::connection::{ConnIndex, WaitsFor};
+use super::fairness;
+use crate::conn::core::Core;
+use crate::conn::serve::Serving;
+use haypile_base::limits::HALF_CLOSE_WITHIN_MS;
+use haypile_base::resp::reply::Reply;
+use haypile_io::runtime::ring::SocketRing;
+use std::io;
+
+fn waits_for(core: &Core, index: ConnIndex) -> WaitsFor {
+    let connection = &core.connections[index];
+    let conn = connection.id;
+    let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
+    if is_paused || core.sleeps(conn) || core.holding.limiter.holds(conn, &connection.session) {
+        WaitsFor::Others
+    } else if connection.may_wait_forever() {
+        let now_ms = core.owner.context.clock.monotonic_ms();
+        let is_late = connection.waits_for == WaitsFor::Others
+            || now_ms >= connection.session.last_command_ms + HALF_CLOSE_WITHIN_MS;
+        if is_late { WaitsFor::Others } else { WaitsFor::Server }
+    } else if connection.blocked || core.execs.any_of(conn) {
+        WaitsFor::Server
+    } else {
+        WaitsFor::Nothing
+    }
+}
+
+/// Notes what a connection waits for. If its client has left, begins to close it when the rule says so.
+pub(super) fn close_if_over(core: &mut Core, ring: &SocketRing, index: ConnIndex) {
+    let connection = &core.connections[index];
+    if !(connection.blocked || connection.ended || connection.closing) {
+        core.connections[index].waits_for = WaitsFor::Nothing;
+        return;
+    }
+    let (conn, waits_for) = (connection.id, waits_for(core, index));
+    let is_over = if connection.ended && !connection.leaving {
+        // Only the other node knows whether a command blocks there, so it learns of the departure and applies the rule.
+        let link = connection.blocking_link();
+        link.map_or(waits_for != WaitsFor::Server, |link| {
+            !core.forwarding.half_close(link, conn, &mut core.connections)
+        })
+    } else {
+        // No event tells of the end of a socket that is not read. If the poll is interrupted, it is repeated within a
+        // second.
+        waits_for == WaitsFor::Others
+            && connection.paused
+            && ring.has_peer_closed(connection.socket).unwrap_or(false)
+    };
+    let connection = &mut core.connections[index];
+    connection.waits_for = waits_for;
+    connection.closing |= is_over;
+    if connection.closing && !core.waits.is_empty() {
+        // Without a reply, as in Redis: nil would mean to the client that its time was over.
+        core.end_wait(conn, Some(Reply::Silent));
+    }
+}
+
+/// The peer sends no more, but may still read.
+pub(crate) fn half_closed(core: &mut Core, index: ConnIndex) {
+    let monotonic_ms = core.owner.context.clock.monotonic_ms();
+    let connection = &mut core.connections[index];
+    connection.ended = true;
+    // But no more commands run of a Redis that this node no longer replicates from.
+    connection.closing |= connection.session.is_primary;
+    // TCP does not tell whether the client still reads. One that does closes its side right after its last command.
+    let is_late = monotonic_ms >= connection.session.last_command_ms + HALF_CLOSE_WITHIN_MS;
+    if is_late || connection.is_broken || connection.session.is_forwarded {
+        connection.session.awaits_keys = None;
+        // Other nodes end their search when the client's links close. But no command behind KEYS may be dropped.
+        if !connection.blocked
+            && connection.pending.runs(|name| name == "keys")
+            && core.spreads.has_any_of(connection.id)
+        {
+            core.connections.close_now(index);
+        }
+    }
+    core.connections.queue_output(index);
+}
+
+/// The connection has broken, as it does when a client closes it without reading its replies.
+pub(crate) fn broken(serving: &mut Serving, index: ConnIndex) -> io::Result<()> {
+    let is_over = waits_for(&serving.core, index) == WaitsFor::Others;
+    let Core { connections, commands, execs, .. } = &mut serving.core;
+    let connection = &mut connections[index];
+    let session = &connection.session;
+    // A node tells its clients that their commands may have run, and goes on. So these must not run much later.
+    if session.is_forwarded || session.is_primary || session.is_own || session.link.is_some() {
+        fairness::run_rest(&mut serving.core, index);
+        return serving.close(index);
+    }
+    let may_write = connection.blocked
+        || execs.any_of(connection.id)
+        || connection.pending.unanswered().any(|name| commands.may_write(name, 0));
+    if is_over || connection.leaving || !may_write {
+        return serving.close(index);
+    }
+    (connection.is_broken, connection.sending_bytes) = (true, 0);
+    serving.ring.close(connection.socket)?;
+    half_closed(&mut serving.core, index);
+    Ok(())
+}
