@@ -530,3 +530,53 @@ fn databases_that_the_cluster_has_not_used_yet_are_imported() {
         assert_eq!(here.ask(&format!("GET {key}")), Value::bulk(value), "database {db}");
     }
 }
+
+#[test]
+fn an_import_leaves_alone_a_table_that_is_added_meanwhile() {
+    let (source, cluster) = (redis(&[]), Cluster::of(1));
+    let from = ["--from", &source.address().to_string()];
+    assert_eq!(source.client().ask("SET k v"), Value::ok());
+    let mut import = cluster.import(&from);
+    import.says("Type finish");
+    assert!(haypile(&["table", "add", "orders", &cluster.url, "--copies", "1"]).1);
+    let mut orders = cluster.client();
+    assert_eq!(orders.ask("SELECT 1"), Value::ok());
+    assert_eq!(orders.ask("SET order 1"), Value::ok());
+
+    // A repeat does not take them for its own either.
+    import.kill9();
+    assert!(cluster.refuses(&from).contains("such as \"order\" in table 1"));
+    assert_eq!(orders.ask("GETDEL order"), Value::bulk("1"));
+    let mut import = cluster.import(&from);
+    import.says("Type finish");
+    assert_eq!(orders.ask("SET order 2"), Value::ok());
+    import.types("finish");
+    import.succeeds();
+    assert_eq!(orders.ask("GET order"), Value::bulk("2"));
+}
+
+#[test]
+fn an_import_ends_before_it_writes_into_a_table_of_others() {
+    let (source, cluster) = (redis(&[]), Cluster::of(1));
+    let mut import = cluster.import(&["--from", &source.address().to_string()]);
+    import.says("Type finish");
+    let (mut here, mut there) = (cluster.client(), source.client());
+    for (client, value) in [(&mut here, "ours"), (&mut there, "theirs")] {
+        assert_eq!(client.ask("SELECT 4"), Value::ok());
+        assert_eq!(client.ask(&format!("SET k {value}")), Value::ok());
+    }
+    import.says("has begun to use database 4");
+    assert!(!import.child.wait().unwrap().success());
+    assert_eq!(here.ask("GET k"), Value::bulk("ours"));
+}
+
+#[test]
+fn nothing_is_replaced_unless_the_source_can_be_followed() {
+    let source = redis(&"--user default on nopass ~* &* +@all -psync -sync".split(' ').collect::<Vec<_>>());
+    let cluster = Cluster::of(1);
+    assert_eq!(cluster.client().ask("SET ours 1"), Value::ok());
+    let mut import = cluster.import(&["--from", &source.address().to_string(), "--replace"]);
+    import.says("NOPERM");
+    assert_eq!(cluster.client().ask("GET ours"), Value::bulk("1"));
+    assert!(!import.child.wait().unwrap().success());
+}

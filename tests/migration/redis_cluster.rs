@@ -226,6 +226,8 @@ fn an_import_replays_writes_of_large_values_and_names_what_it_cannot_copy() {
     must(node, "SET other 1");
     fails(Program::start("import", &cluster.url, &["--from", &from]), "has keys, such as \"other\"");
     fails(Program::start("import", &cluster.url, &["--from", &from, "--replace"]), "key \"c\" of type array");
+    assert_eq!(node.client().ask("GETDEL other"), Value::bulk("1"), "a failed import has dropped it");
+    fails(Program::start("import", &cluster.url, &["--from", &from]), "key \"c\" of type array");
     load_library(&redis.nodes[0], 1);
     load_library(&redis.nodes[1], 2);
     let mut import = Program::start("import", &cluster.url, &["--from", &from, "--skip-unsupported"]);
@@ -502,4 +504,17 @@ fn a_migration_ends_at_a_value_that_is_too_long_for_its_target() {
         node.client().must(&set);
         fails(Program::start("export", &cluster.url, &["--to", &address]), "does not take key \"b\"");
     }
+}
+
+#[test]
+fn an_import_from_a_redis_cluster_leaves_alone_a_table_that_others_begin_to_use() {
+    let Some(options) = Options::redis_8() else { return };
+    let (redis, cluster) = (RedisNodes::start(options, 0), single_node());
+    let mut import = Program::start("import", &cluster.url, &["--from", &redis.address(0)]);
+    follows(&mut import);
+    let mut other = cluster.nodes[0].client();
+    assert_eq!(other.ask("SELECT 1"), Value::ok());
+    assert_eq!(other.ask("SET order 1"), Value::ok());
+    finish(import);
+    assert_eq!(other.ask("GET order"), Value::bulk("1"));
 }

@@ -10,6 +10,7 @@
 //! | `counts` | the summary of an import |
 //! | `pika_sync` | replicates a running Pika into a node or a cluster |
 //! | `compare`, `libraries` | whether a key is the same on both sides; the functions of a server |
+//! | `claimed` | the databases of a target that a migration may change |
 //! | `mirror` | keeps a cluster equal to a Redis Cluster, or a Redis equal to a cluster |
 //! | `import`, `export`, `cluster_import`, `cluster_export` | the commands |
 //!
@@ -51,6 +52,7 @@
 //! Before the clients switch (`cluster_import/cutover.rs`), all keys are compared (`compare.rs`), and those
 //! that only the cluster has are removed (`cluster_import/stale_keys.rs`).
 
+mod claimed;
 pub mod cluster_export;
 pub mod cluster_import;
 mod compare;

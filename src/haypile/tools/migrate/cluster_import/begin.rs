@@ -1,6 +1,7 @@
 //! The start of an import: checks the sources, and empties the cluster of what an earlier attempt has left.
 
-use super::{Options, functions};
+use super::{Options, functions, trial};
+use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::mirror::marker;
 use crate::tools::migrate::source::redis::client::{Info, RedisSource};
 use crate::tools::migrate::source::redis::codis;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// The key in the cluster's first table that names the running import.
 pub const KEY: &str = marker::IMPORT;
-/// How long FLUSHALL is retried, which fails while the cluster elects a primary.
+/// How long FLUSHDB is retried, which fails while the cluster elects a primary.
 const EMPTY_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -25,14 +26,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub struct ImportMarker {
     /// A random id of this process.
     run: String,
-    /// The addresses of the sources.
+    /// The addresses of the sources, and the databases that they used at the start.
     from: String,
 }
 
 impl ImportMarker {
-    fn new(sources: &[RedisSource]) -> ImportMarker {
+    fn new(sources: &[RedisSource], claimed: &Claimed) -> ImportMarker {
         let mut from: Vec<String> = sources.iter().map(|source| source.server.to_string()).collect();
         from.sort_unstable();
+        from.extend(claimed.all().into_iter().filter(|db| *db > 0).map(|db| format!("db{db}")));
         ImportMarker { run: format!("{:016x}", fastrand::u64(..)), from: from.join(" ") }
     }
 
@@ -73,6 +75,7 @@ pub struct Begun {
     /// How many keys each source has.
     pub keys: Vec<u64>,
     pub marker: ImportMarker,
+    pub claimed: Claimed,
 }
 
 pub fn begin(options: &Options) -> Result<Begun, String> {
@@ -84,6 +87,7 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
     };
     let mut router = KeyRouter::new(&nodes.clone().into());
     let (mut sources, mut keys, mut runs) = (Vec::new(), Vec::new(), HashMap::new());
+    let mut dbs = Vec::new();
     for address in &addresses {
         let mut source =
             RedisSource::new(options.of.access.elsewhere(address, options.source_password.clone())?);
@@ -102,14 +106,40 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         if let Some(other) = runs.insert(info.field("run_id").to_owned(), name.clone()) {
             return Err(format!("{other} and {name} are the same server"));
         }
+        dbs.extend(info.databases().into_keys());
         keys.push(info.databases().values().sum());
         sources.push(source);
     }
     functions::examine(&mut sources, &mut router, options.replace);
-    let marker = ImportMarker::new(&sources);
-    empty(&mut router, &tables, &marker, options.replace)?;
+    let claimed = Claimed::new(dbs);
+    let marker = ImportMarker::new(&sources, &claimed);
+    match found_keys(&mut router, &tables, (&marker, &claimed))? {
+        Found::Nothing => {}
+        Found::Own => {
+            if !marker.replace(&mut router)? && !options.replace {
+                return Err("another program has just finished the same import".into());
+            }
+            println!("beginning anew what was begun before");
+            // Let the commands finish that the other import has already sent.
+            sleep(PAUSE);
+            empty(&mut router, &claimed.all())?;
+        }
+        Found::Others(what) if !options.replace => {
+            return Err(format!("the cluster has {what}: --replace drops them in all tables"));
+        }
+        Found::Others(_) => {
+            for RedisSource { server, .. } in &sources {
+                println!("reading a snapshot of {server} on trial, before anything is dropped");
+                let read = trial::read_snapshot(server, options.skip_unsupported);
+                read.map_err(|why| format!("{server}: {why}. Nothing was dropped"))?;
+            }
+            println!("dropping what is in the cluster");
+            marker.replace(&mut router)?;
+            empty(&mut router, &tables)?;
+        }
+    }
     marker.write(&mut router)?;
-    Ok(Begun { view, nodes, sources, keys, marker })
+    Ok(Begun { view, nodes, sources, keys, marker, claimed })
 }
 
 /// Whether a server can be a source.
@@ -136,53 +166,48 @@ fn check(info: &Info) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes sure that the cluster has no keys.
-fn empty(
+/// The keys that the cluster has at the start.
+enum Found {
+    Nothing,
+    /// Only those of an earlier attempt of the same import.
+    Own,
+    /// With words that name them.
+    Others(String),
+}
+
+fn found_keys(
     router: &mut KeyRouter,
     tables: &[u32],
-    marker: &ImportMarker,
-    may_drop: bool,
-) -> Result<(), String> {
+    (marker, claimed): (&ImportMarker, &Claimed),
+) -> Result<Found, String> {
     let before = ImportMarker::read(router)?;
-    let mut found = None;
-    for db in tables {
-        if let Reply::Text(key) = router.ask(*db, &[b"RANDOMKEY"])? {
-            found.get_or_insert((*db, key));
+    if let Some(other) = before.as_ref().filter(|before| before.from != marker.from) {
+        return Ok(Found::Others(format!("keys of another import, from {}", other.from)));
+    }
+    let mut found = Found::Nothing;
+    for &db in tables {
+        match router.ask(db, &[b"RANDOMKEY"])? {
+            Reply::Text(_) if before.is_some() && claimed.has(db) => found = Found::Own,
+            Reply::Text(key) => {
+                return Ok(Found::Others(format!("keys, such as \"{}\" in table {db}", readable(&key))));
+            }
+            _ => {}
         }
     }
-    let Some((db, key)) = found else { return Ok(()) };
-    match before {
-        Some(before) if before.from == marker.from => {
-            if !marker.replace(router)? && !may_drop {
-                return Err("another program has just finished the same import".into());
+    Ok(found)
+}
+
+/// FLUSHALL would also empty a table that has been added since these were checked. The marker's table comes last, so
+/// that the command can be repeated if it dies here.
+fn empty(router: &mut KeyRouter, tables: &[u32]) -> Result<(), String> {
+    let until = Instant::now() + EMPTY_WAIT;
+    for db in tables.iter().rev() {
+        while let Err(why) = router.ask(*db, &[b"FLUSHDB"]) {
+            if Instant::now() > until {
+                return Err(format!("emptying table {db}: {why}"));
             }
-            println!("beginning anew what was begun before");
-            // Let the commands finish that the other import has already sent.
             sleep(PAUSE);
         }
-        _ if may_drop => {
-            println!("dropping what is in the cluster");
-            marker.replace(router)?;
-        }
-        Some(before) => {
-            return Err(format!(
-                "the cluster has keys of another import, from {}: --replace drops them in all tables",
-                before.from
-            ));
-        }
-        None => {
-            let key = readable(&key);
-            return Err(format!(
-                "the cluster has keys, such as \"{key}\" in table {db}: --replace drops them in all tables"
-            ));
-        }
-    }
-    let until = Instant::now() + EMPTY_WAIT;
-    while let Err(why) = router.ask(0, &[b"FLUSHALL"]) {
-        if Instant::now() > until {
-            return Err(format!("emptying the cluster: {why}"));
-        }
-        sleep(PAUSE);
     }
     Ok(())
 }

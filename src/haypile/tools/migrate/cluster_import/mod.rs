@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `begin` | checks the sources, and empties the cluster |
+//! | `trial` | reads a source's snapshot without storing it, before other keys are dropped |
 //! | `worker` | the thread that copies the keys and the writes of one source |
 //! | `stale_keys` | removes keys that only the cluster has |
 //! | `functions` | copies the function libraries |
@@ -21,6 +22,7 @@ mod functions;
 mod report;
 mod shared;
 mod stale_keys;
+mod trial;
 mod worker;
 
 use super::import::sync_into_cluster;
@@ -32,6 +34,7 @@ use super::target::by_key::{DbKey, KeyRouter};
 use crate::tools::operator::{stop_on_signal, typed};
 use begin::{Begun, ImportMarker, KEY};
 use dial::access::Server;
+use haypile_base::util::locked;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::view::View;
 use report::Reporter;
@@ -123,8 +126,8 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
             return mirror::import(server, &options.of, Choices { replace, finish, skip_unsupported });
         }
     }
-    let Begun { view, nodes, sources, marker, keys } = begin::begin(options)?;
-    let shared = Shared::new(sources.len());
+    let Begun { view, nodes, sources, marker, keys, claimed } = begin::begin(options)?;
+    let shared = Shared::new(sources.len(), claimed);
     stop_on_signal(&shared.stops)?;
     let nodes: Arc<[Server]> = nodes.into();
     thread::scope(|scope| {
@@ -270,8 +273,7 @@ impl Import<'_> {
 
     /// Removes keys that no source has. Returns how many.
     fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
-        // The sources may have begun to use further databases.
-        let tables = self.view.now()?.tables;
+        let tables = locked(&self.shared.claimed).all();
         let mut search = StaleKeySearch {
             shared: self.shared,
             router: &mut self.router,

@@ -1,5 +1,6 @@
 //! The state that the main thread of an import shares with its workers.
 
+use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::target::by_key::DbKey;
 use haypile_base::util::locked;
 use std::collections::{BTreeSet, HashMap};
@@ -119,7 +120,6 @@ impl Comparison {
     }
 }
 
-#[derive(Default)]
 pub struct Shared {
     /// A worker holds this for reading while it writes a batch. The search for stale keys holds it for writing while it
     /// removes keys.
@@ -127,6 +127,7 @@ pub struct Shared {
     pub stops: Arc<AtomicBool>,
     /// How many connections to the cluster were lost. Commands in flight on them may have run late.
     pub losses: AtomicU64,
+    pub claimed: Mutex<Claimed>,
     sources: Vec<Mutex<SourceState>>,
 }
 
@@ -143,8 +144,10 @@ impl Drop for StopOnPanic<'_> {
 }
 
 impl Shared {
-    pub fn new(sources: usize) -> Shared {
-        Shared { sources: (0..sources).map(|_| Mutex::default()).collect(), ..Shared::default() }
+    pub fn new(sources: usize, claimed: Claimed) -> Shared {
+        let (writing, stops, losses) = Default::default();
+        let sources = (0..sources).map(|_| Mutex::default()).collect();
+        Shared { writing, stops, losses, claimed: Mutex::new(claimed), sources }
     }
 
     /// Locks the state of a source, which must be held only briefly.
@@ -179,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_thread_that_panics_ends_the_others() {
-        let shared = Shared::new(1);
+        let shared = Shared::new(1, Claimed::new([]));
         drop(StopOnPanic(&shared));
         assert!(!shared.stops());
         let fails = || {

@@ -21,7 +21,7 @@ pub struct StaleKeySearch<'s> {
     pub shared: &'s Shared,
     pub router: &'s mut KeyRouter,
     pub sources: &'s mut [RedisSource],
-    /// The tables of the cluster.
+    /// The tables that the import has claimed.
     pub dbs: &'s [u32],
     /// The import's own key, which no source has.
     pub except: &'s DbKey,

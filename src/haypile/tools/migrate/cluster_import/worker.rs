@@ -17,6 +17,7 @@ use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, 
 use crate::tools::migrate::source::{SKIP_OPTION, VALUE_MAX_BYTES};
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure, is_final};
 use haypile_base::clock::now_ms;
+use haypile_base::util::locked;
 use haypile_commands::types::dump::foreign;
 use haypile_replication::from_redis::Resume;
 use haypile_replication::from_redis::commands::Command;
@@ -200,6 +201,9 @@ impl<'s> Worker<'s> {
                 state.problem.clear();
             }
             Event::Key => self.take_key(&machine.key()),
+            Event::Skipped if self.listed.is_none() => {
+                self.remark(&format!("left out: {}", machine.skipped()))
+            }
             Event::Skipped => self.skip(machine.skipped())?,
             // The cutover copies them, as they are then.
             Event::Function => {}
@@ -314,6 +318,10 @@ impl<'s> Worker<'s> {
         if self.steps.is_empty() && self.doubtful.is_empty() {
             return Ok(());
         }
+        let names = self.steps.iter().map(|step| &step.name).chain(&self.doubtful);
+        for db in names.map(|name| name.db).collect::<BTreeSet<u32>>() {
+            self.claim(db)?;
+        }
         let steps = std::mem::take(&mut self.steps);
         self.step_bytes = 0;
         for (name, failure) in self.send(&steps) {
@@ -338,6 +346,27 @@ impl<'s> Worker<'s> {
             self.state().problem.clear();
         }
         Ok(())
+    }
+
+    /// Waits until the cluster has shown that the import may write to this table.
+    fn claim(&mut self, db: u32) -> Result<(), Ended> {
+        let mut complained = false;
+        while !self.shared.stops() {
+            let claimed = locked(&self.shared.claimed).claim(db, || self.router.ask(db, &[b"RANDOMKEY"]));
+            let Err(Ended::Lost(why)) = claimed else {
+                if complained {
+                    self.state().problem.clear();
+                }
+                return claimed;
+            };
+            let problem = format!("the cluster does not take the keys of database {db}: {why}");
+            if is_final(&why) {
+                return Err(Ended::Failed(problem));
+            }
+            (self.state().problem, complained) = (problem, true);
+            sleep(PAUSE);
+        }
+        Err(Ended::Stopped)
     }
 
     fn send(&mut self, steps: &[Step]) -> Vec<(DbKey, StepFailure)> {

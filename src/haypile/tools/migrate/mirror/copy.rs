@@ -7,9 +7,11 @@
 use super::feed::{Write, record};
 use super::pending::Pending;
 use super::side::primary::{Address, Request, is_permanent, lacks_database};
-use super::side::{Answer, Side};
+use super::side::{Answer, Failures, Side};
+use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::compare;
 use crate::tools::migrate::source::SKIP_OPTION;
+use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{KeyValue, read_values, request_values};
 use crate::tools::migrate::source::redis::split::{Effect, Splitter};
 use crate::tools::migrate::target::by_key::{DbKey, Needs, is_final};
@@ -58,6 +60,7 @@ pub struct Copier {
     pub differences: u64,
     failing_since: Instant,
     marker: DbKey,
+    pub claimed: Claimed,
     large: HashMap<DbKey, Large>,
     splitter: Splitter,
     keys_at_once: usize,
@@ -66,7 +69,12 @@ pub struct Copier {
 }
 
 impl Copier {
-    pub fn new(source: Box<dyn Side>, target: Box<dyn Side>, marker: DbKey, skips: bool) -> Copier {
+    pub fn new(
+        source: Box<dyn Side>,
+        target: Box<dyn Side>,
+        (marker, claimed): (DbKey, Claimed),
+        skips: bool,
+    ) -> Copier {
         Copier {
             source,
             target,
@@ -77,6 +85,7 @@ impl Copier {
             differences: 0,
             failing_since: Instant::now(),
             marker,
+            claimed,
             large: HashMap::new(),
             splitter: Splitter::new(),
             keys_at_once: 16,
@@ -271,7 +280,7 @@ impl Copier {
             if bytes > KEYS_BYTES { names.len() / 4 } else { self.keys_at_once.max(2 * names.len()) };
         self.keys_at_once = wanted.clamp(1, KEYS_MAX);
         let values: Vec<_> = values.iter().map(|(name, value)| (*name, value)).collect();
-        for (name, why) in self.target.store(&values, self.listed.is_some())? {
+        for (name, why) in self.store(&values)? {
             if is_final(&why) || is_permanent(&why) || lacks_database(&why) {
                 return Err(format!("{} does not take key {name}: {why}", self.target.name()));
             }
@@ -279,6 +288,25 @@ impl Copier {
             failures.insert(name, format!("{} says: {why}", self.target.name()));
         }
         Ok(failures)
+    }
+
+    fn store(&mut self, values: &[(&DbKey, &KeyValue)]) -> Result<Failures, String> {
+        let Copier { target, claimed, .. } = self;
+        for (name, _) in values {
+            let random_key = || {
+                let mut keys =
+                    target.primaries().iter_mut().map(|primary| primary.ask(name.db, &["RANDOMKEY"]));
+                keys.find(|key| *key != Ok(Reply::Nil)).unwrap_or(Ok(Reply::Nil))
+            };
+            match claimed.claim(name.db, random_key) {
+                Ok(()) => {}
+                Err(Ended::Lost(why)) => {
+                    return Ok(values.iter().map(|(name, _)| ((*name).clone(), why.clone())).collect());
+                }
+                Err(ended) => return Err(ended.why()),
+            }
+        }
+        self.target.store(values, self.listed.is_some())
     }
 
     fn note_read(&mut self, name: &DbKey, value: &KeyValue, read_at: ReadAt) {

@@ -220,12 +220,9 @@ impl Follower {
     fn begin_comparison(&mut self) {
         assert!(self.scans.is_empty(), "one comparison runs at a time");
         for (of, side) in [(Role::Target, &self.copier.target), (Role::Source, &self.copier.source)] {
-            self.scans.extend(side.databases().into_iter().map(|(address, db)| Scan {
-                of,
-                address,
-                db,
-                cursor: b"0".into(),
-            }));
+            let dbs = side.databases().into_iter();
+            let dbs = dbs.filter(|(_, db)| of == Role::Source || self.copier.claimed.has(*db));
+            self.scans.extend(dbs.map(|(address, db)| Scan { of, address, db, cursor: b"0".into() }));
         }
         (self.compared, self.reported) = (0, Instant::now());
         (self.copier.differences, self.copier.differing) = (0, None);
@@ -308,7 +305,9 @@ impl Follower {
             Some(_) => Health::Migrating,
             None => Health::Settled,
         };
-        self.obstacle = down.or_else(|| self.copy_functions().err()).or(unsettled);
+        // The target's libraries are replaced only once the source has shown that it can be followed.
+        let copy_functions = || (health != Health::Down).then(|| self.copy_functions().err()).flatten();
+        self.obstacle = down.or_else(copy_functions).or(unsettled);
         if let Some(why) = self.obstacle.take_if(|why| is_permanent(why)) {
             return Err(Ended::Failed(why));
         }

@@ -2,6 +2,7 @@
 
 use super::side::Side;
 use super::side::primary::Request;
+use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::libraries::Libraries;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::target::by_key::DbKey;
@@ -49,7 +50,12 @@ impl Marker {
     }
 
     /// Sets the marker, unless the migration has to be refused.
-    pub fn claim(&self, source: &mut dyn Side, target: &mut dyn Side, replaces: bool) -> Result<(), String> {
+    pub fn claim(
+        &self,
+        source: &mut dyn Side,
+        target: &mut dyn Side,
+        replaces: bool,
+    ) -> Result<Claimed, String> {
         for key in [IMPORT, EXPORT] {
             if ask(source, 0, &["EXISTS", key])?.number() > 0 {
                 return Err(unfinished(source.name(), key));
@@ -83,11 +89,16 @@ impl Marker {
                 return Err(format!("{} has {contents}: --replace drops them all{warning}", target.name()));
             }
         }
-        for (address, db) in source.databases() {
-            if source.ask_at(&address, db, &[b"RANDOMKEY"])? != Reply::Nil {
-                let selected = ask(target, db, &["EXISTS", self.key]);
-                selected.map_err(|why| format!("{} has keys in database {db}, but {why}", source.name()))?;
-            }
+        let mut used = vec![0];
+        for db in random_keys(source)?.into_keys() {
+            let selected = ask(target, db, &["EXISTS", self.key]);
+            selected.map_err(|why| format!("{} has keys in database {db}, but {why}", source.name()))?;
+            used.push(db);
+        }
+        if replaces {
+            used.extend(target.databases().into_iter().map(|(_, db)| db));
+        } else if let Some((db, key)) = random_keys(target)?.into_iter().find(|(db, _)| !used.contains(db)) {
+            return Err(format!("{} has {}: --replace drops them all", target.name(), described(db, &key)));
         }
         // The pause is not ended here: the writes that it holds would be confirmed to their clients, and then overwritten.
         if let Some(server) = paused(target)? {
@@ -102,7 +113,7 @@ impl Marker {
         };
         match ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? {
             Reply::Nil => Err(self.overtaken(target)),
-            _ => Ok(()),
+            _ => Ok(Claimed::new(used)),
         }
     }
 
@@ -134,15 +145,24 @@ fn ask(side: &mut dyn Side, db: u32, words: &[&str]) -> Result<Reply, String> {
     Ok(side.ask(&[Request::new(&name, words)]).remove(0)?.replies.remove(0))
 }
 
-/// Names all databases and libraries of the target in which something would be overwritten or deleted.
-fn contents(wanted: &Libraries, target: &mut dyn Side) -> Result<Option<String>, String> {
+/// A key of each database that has any.
+pub(super) fn random_keys(side: &mut dyn Side) -> Result<BTreeMap<u32, Vec<u8>>, String> {
     let mut keys = BTreeMap::new();
-    for (address, db) in target.databases() {
-        if let Reply::Text(key) = target.ask_at(&address, db, &[b"RANDOMKEY"])? {
-            keys.insert(db, format!("keys, such as \"{}\" in database {db}", readable(&key)));
+    for (address, db) in side.databases() {
+        if let Reply::Text(key) = side.ask_at(&address, db, &[b"RANDOMKEY"])? {
+            keys.insert(db, key);
         }
     }
-    let mut all: Vec<String> = keys.into_values().collect();
+    Ok(keys)
+}
+
+fn described(db: u32, key: &[u8]) -> String {
+    format!("keys, such as \"{}\" in database {db}", readable(key))
+}
+
+/// Names all databases and libraries of the target in which something would be overwritten or deleted.
+fn contents(wanted: &Libraries, target: &mut dyn Side) -> Result<Option<String>, String> {
+    let mut all: Vec<String> = random_keys(target)?.iter().map(|(db, key)| described(*db, key)).collect();
     all.extend(target.libraries()?.beyond(wanted).map(|name| format!("the library {name}")));
     Ok((!all.is_empty()).then(|| all.join(", and ")))
 }

@@ -34,6 +34,8 @@ mod side;
 
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
+use super::source::redis::client::parse_scan;
+use super::target::by_key::DbKey;
 use crate::tools::operator::typed;
 use copy::Copier;
 use dial::access::Server;
@@ -41,6 +43,7 @@ use follow::Follower;
 use haypile_cluster::cli::ClusterArgs;
 use marker::Marker;
 use side::haypile::Haypile;
+use side::primary::Request;
 use side::redis::Redis;
 use side::{Role, Side};
 use std::process::ExitCode;
@@ -71,7 +74,41 @@ pub fn import(server: Server, of: &ClusterArgs, choices: Choices) -> Result<Exit
         }
         println!("left out: search index {index}");
     }
-    run(Box::new(source), Box::new(Haypile::open(of, Role::Target)?), marker, choices)
+    let mut target = Haypile::open(of, Role::Target)?;
+    if choices.replace && !choices.skip_unsupported && !marker::random_keys(&mut target)?.is_empty() {
+        println!("checking the types of all keys, before anything is dropped");
+        check_types(&mut source).map_err(|why| format!("{why}. Nothing was dropped"))?;
+    }
+    run(Box::new(source), Box::new(target), marker, choices)
+}
+
+/// Fails at a key that would end the import.
+fn check_types(source: &mut dyn Side) -> Result<(), String> {
+    const KNOWN: [&str; 9] =
+        ["none", "string", "list", "set", "zset", "hash", "stream", "ReJSON-RL", "MBbloom--"];
+    for (address, db) in source.databases() {
+        let mut cursor = b"0".to_vec();
+        loop {
+            let (next, keys) =
+                parse_scan(&source.ask_at(&address, db, &[b"SCAN", &cursor, b"COUNT", b"1000"])?)?;
+            let names: Vec<DbKey> = keys.into_iter().map(|key| DbKey { db, key }).collect();
+            let requests: Vec<_> =
+                names.iter().map(|name| Request::new(name, &[b"TYPE", &name.key[..]])).collect();
+            for (name, answer) in names.iter().zip(source.ask(&requests)) {
+                let kind = answer.map_err(|why| format!("key {name}: {why}"))?.replies[0].text();
+                if !KNOWN.contains(&&*kind) {
+                    return Err(format!(
+                        "haypile does not support key {name} of type {kind}: {SKIP_OPTION} leaves it out"
+                    ));
+                }
+            }
+            if next == b"0" {
+                break;
+            }
+            cursor = next;
+        }
+    }
+    Ok(())
 }
 
 /// Exports to `server`, or to the Redis Cluster of which it is a node.
@@ -86,9 +123,9 @@ fn run(
     marker: Marker,
     choices: Choices,
 ) -> Result<ExitCode, String> {
-    marker.claim(&mut *source, &mut *target, choices.replace)?;
+    let claimed = marker.claim(&mut *source, &mut *target, choices.replace)?;
     let (from, to) = (source.name(), target.name());
-    let copier = Copier::new(source, target, marker.name(), choices.skip_unsupported);
+    let copier = Copier::new(source, target, (marker.name(), claimed), choices.skip_unsupported);
     match follow(&mut Follower::new(copier, marker)?, choices.finish) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Ended::Stopped) => {
