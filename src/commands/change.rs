@@ -30,6 +30,9 @@ pub enum SharedRequest {
     OfNode(Bytes),
     /// A request to the registry from a user who may not read or change the shared state there.
     RestrictedRegistry(Bytes),
+    /// Internal: the same from a user who is confined to some databases, and so may change nothing there.
+    #[doc(hidden)]
+    ReadRegistry(Bytes),
 }
 
 /// The names and values of a CONFIG SET.

@@ -11,6 +11,8 @@ use etcd::Etcd;
 use file::FileRegistry;
 use haypile_base::config::Config;
 use raft::RaftRegistry;
+#[doc(hidden)]
+pub use raft::only_reads;
 pub use raft::{keep_alone, reaches_keys};
 use std::collections::BTreeMap;
 use std::io;
@@ -39,6 +41,11 @@ pub(crate) const KEYS_AT_ONCE: usize = 100;
 /// Whether this error says that a node wants another password.
 pub(crate) fn is_login_refused(why: &str) -> bool {
     why.contains("NOAUTH") || why.contains("WRONGPASS")
+}
+
+/// Whether the user lacks a right, so that a repeat would fail too.
+pub(crate) fn is_forbidden(why: &str) -> bool {
+    why.contains("NOPERM")
 }
 
 pub type Answer<'r, T> = Pin<Box<dyn Future<Output = io::Result<T>> + 'r>>;

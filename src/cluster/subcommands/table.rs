@@ -12,7 +12,7 @@ use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::orders::{spread, withdraw_moves};
-use crate::registry::{AnyRegistry, Found};
+use crate::registry::{AnyRegistry, Found, is_forbidden};
 use crate::tolerance::Tolerances;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use haypile_base::clock::now_ms;
@@ -331,7 +331,7 @@ impl Tables {
                 let event = Event::new(&self.by, what.clone());
                 write(&*self.registry, before, &next(epoch, &map), Some(event)).await
             })?;
-            if written.is_ok() || tries == CHANGE_TRIES {
+            if written.as_ref().err().is_none_or(|why| is_forbidden(why)) || tries == CHANGE_TRIES {
                 return written;
             }
             tries += 1;

@@ -7,8 +7,20 @@ use haypile_base::resp::number::parse_i64;
 use haypile_base::slot::TableId;
 use std::collections::BTreeSet;
 
-/// Commands that change all databases, or those that they name in ways of their own.
-const ABOUT_ALL: [&str; 4] = ["dbslaveof", "flushall", "haypile-takeover", "pkcluster"];
+/// Commands that copy or change all databases, or those that they name in ways of their own.
+const ABOUT_ALL: [&str; 11] = [
+    "dbslaveof",
+    "failover",
+    "flushall",
+    "haypile-follow",
+    "haypile-takeover",
+    "pkcluster",
+    "psync",
+    "purgelogsto",
+    "replicaof",
+    "slaveof",
+    "sync",
+];
 
 /// The databases of a selector that may not use all.
 #[derive(Clone, Debug, Default)]

@@ -175,6 +175,12 @@ impl User {
         self.selectors.iter().any(|selector| selector.may_read(table, key))
     }
 
+    /// Internal: whether no rule about databases confines it.
+    #[doc(hidden)]
+    pub fn may_use_all_databases(&self) -> bool {
+        self.selectors.iter().all(|selector| selector.databases.is_none())
+    }
+
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }

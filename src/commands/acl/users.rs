@@ -13,14 +13,15 @@ use haypile_base::util::secret::Hashed;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::iter::repeat;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 /// The rights of a client that has the password of a cluster's table: everything that concerns only that
 /// table. Pub/sub does not, except for channels with the table's name.
 const IN_A_TABLE: &str = "~* +@keyspace +@string +@bitmap +@hyperloglog +@hash +@list +@set +@sortedset +@geo +@stream \
-                          +@pubsub +@transaction +@scripting +@connection +info +time -@admin -pubsub -function \
-                          -script|flush -script|kill -select -move -copy -swapdb -flushall";
+                          +@json +@bloom +@pubsub +@transaction +@scripting +@connection +info +time -@admin -pubsub \
+                          -function -script|flush -script|kill -select -move -copy -swapdb -flushall -migrate";
 
 /// A table of a cluster that can be opened by its name.
 pub struct NamedTable {
@@ -201,7 +202,11 @@ impl Users {
     pub fn load(&mut self, text: &[u8], name: &str) -> Result<(), ClientError> {
         let mut next = Users::new(self.password, self.open_channels);
         let (mut errors, mut seen) = (String::new(), BTreeSet::new());
-        for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
+        let lines = text.split(|byte| *byte == b'\n').zip(1..);
+        // CR ends a line too. Otherwise a first comment would hide all users, and `default` would need no password.
+        for (line, number) in
+            lines.flat_map(|(line, number)| line.split(|byte| *byte == b'\r').zip(repeat(number)))
+        {
             let line = line.trim_ascii();
             if !line.is_empty()
                 && !line.starts_with(b"#")
@@ -312,4 +317,16 @@ pub fn try_change<T, E>(work: impl FnOnce(&mut Users) -> Result<T, E>) -> Result
     *users = Arc::new(next);
     GENERATION.fetch_add(1, Ordering::Release);
     Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_may_end_with_a_carriage_return() {
+        let mut users = Users::default();
+        users.load(b"# ours\ruser default on >secret ~* +@all\ruser ann on nopass\r", "users.acl").unwrap();
+        assert!(users.must_log_in() && users.named(b"ann").is_some());
+    }
 }

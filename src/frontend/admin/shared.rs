@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 const OF_NODES: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS | LOADING;
 
-const ONLY_NODES: ClientError =
+pub(super) const ONLY_NODES: ClientError =
     ClientError::fixed("NOPERM only nodes and users with all rights may send this request");
 
 pub const COMMANDS: &[FrontCommand] = &[
@@ -88,7 +88,10 @@ fn reserve_memory(ctx: &mut Ctx<'_>) {
 fn cluster_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     reserve_memory(ctx);
     let last = Bytes::copy_from_slice(args.get(args.len() - 1));
+    let may_elect = may_be_node(ctx) || ctx.session.user.may_use_all_databases();
     match args.len() {
+        // All but the request of `haypile cluster status` are about who serves the slots of all tables.
+        2 if !may_elect && last != "\"Health\"" => Err(ONLY_NODES),
         2 => Ok(replication_request(ctx, ReplicationRequest::Cluster(last))),
         3 if args.is(1, "shared") && may_be_node(ctx) => Ok(request(ctx, SharedRequest::OfNode(last))),
         3 if args.is(1, "shared") => Err(ONLY_NODES),
@@ -130,9 +133,10 @@ fn cluster_parameters(args: &Args<'_>) -> Result<BTreeMap<String, Option<String>
 fn registry_request(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     reserve_memory(ctx);
     let text = Bytes::copy_from_slice(args.get(1));
-    Ok(match may_be_node(ctx) {
-        true => replication_request(ctx, ReplicationRequest::Registry(text)),
-        false => request(ctx, SharedRequest::RestrictedRegistry(text)),
+    Ok(match (may_be_node(ctx), ctx.session.user.may_use_all_databases()) {
+        (true, _) => replication_request(ctx, ReplicationRequest::Registry(text)),
+        (false, true) => request(ctx, SharedRequest::RestrictedRegistry(text)),
+        (false, false) => request(ctx, SharedRequest::ReadRegistry(text)),
     })
 }
 

@@ -1,5 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. What EXEC runs is put together in `conn`.
 
+use super::shared::{ONLY_NODES, may_be_node};
 use super::spec;
 use crate::request::session::Session;
 use crate::request::transaction::{Queue, marks};
@@ -90,6 +91,10 @@ pub const COMMANDS: &[FrontCommand] = &[
 
 fn distributed(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     ctx.node.map.own().ok_or(ClientError::fixed("ERR This instance has cluster support disabled"))?;
+    // The messages read and write any key of any table.
+    if !may_be_node(ctx) {
+        return Err(ONLY_NODES);
+    }
     // The connection carries the transactions of many clients.
     ctx.session.no_evict = true;
     Ok(Answer::Distributed)

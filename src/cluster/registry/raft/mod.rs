@@ -187,6 +187,16 @@ pub fn keep_alone(data_dir: &Path) -> Result<(), String> {
     store::keep_alone(&data_dir.join(FILE))
 }
 
+/// Internal: whether the argument of a HAYPILE-REGISTRY changes nothing.
+#[doc(hidden)]
+pub fn only_reads(request: &[u8]) -> bool {
+    serde_json::from_slice(request).is_ok_and(|Envelope { ask, .. }| match ask {
+        // Without a lease it only asks who leads.
+        RegistryRequest::KeepAlive(lease) => lease.is_empty(),
+        ask => matches!(ask, RegistryRequest::Who | RegistryRequest::Read | RegistryRequest::Get(_)),
+    })
+}
+
 /// Whether the argument of a HAYPILE-REGISTRY may read or change keys that `is_meant` selects, apart from what
 /// every poll reads. The messages of Raft itself may change any key.
 pub fn reaches_keys(request: &[u8], is_meant: impl Fn(&str) -> bool) -> bool {
@@ -243,7 +253,9 @@ impl RaftRegistry {
         loop {
             self.find_leader(until.max(Instant::now() + ANSWER_WAIT)).await?;
             match self.ask_leader(&ask).await {
-                Err(_) if Instant::now() < until => sleep(LEADER_PAUSE).await,
+                Err(why) if Instant::now() < until && !super::is_forbidden(&why.to_string()) => {
+                    sleep(LEADER_PAUSE).await
+                }
                 response => return response,
             }
         }

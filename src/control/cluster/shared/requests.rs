@@ -7,7 +7,7 @@ use haypile_base::error::ClientError;
 use haypile_base::limits::{SHARED_NODE_WAIT, SHARED_SCRIPTS_MAX_BYTES};
 use haypile_base::resp::reply::Reply;
 use haypile_cluster::entries::{from_json, to_json};
-use haypile_cluster::registry::reaches_keys;
+use haypile_cluster::registry::{only_reads, reaches_keys};
 use haypile_cluster::shared::messages::{Request, Response};
 use haypile_cluster::shared::state::{self, Head, Values, decode, encode};
 use haypile_commands::change::SharedRequest;
@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 const ONLY_NODES: ClientError =
     ClientError::fixed("NOPERM only nodes and users with all rights may send this request to the registry");
+const ALL_DATABASES: ClientError =
+    ClientError::fixed("NOPERM only users who may use all databases may change the cluster");
 
 pub async fn answer(cluster: &Rc<Cluster>, request: SharedRequest) -> Reply {
     let reply = match request {
@@ -33,10 +35,13 @@ pub async fn answer(cluster: &Rc<Cluster>, request: SharedRequest) -> Reply {
         SharedRequest::OfNode(request) => {
             answer_node(cluster, &request).await.map(|response| Reply::bulk(to_json(&response)))
         }
-        SharedRequest::RestrictedRegistry(request) if reaches_keys(&request, state::is_key) => {
+        SharedRequest::ReadRegistry(request) if !only_reads(&request) => Err(ALL_DATABASES),
+        SharedRequest::RestrictedRegistry(request) | SharedRequest::ReadRegistry(request)
+            if reaches_keys(&request, state::is_key) =>
+        {
             Err(ONLY_NODES)
         }
-        SharedRequest::RestrictedRegistry(request) => {
+        SharedRequest::RestrictedRegistry(request) | SharedRequest::ReadRegistry(request) => {
             let response = cluster.registry.answer(request.to_vec()).await;
             response.map(Reply::bulk).map_err(|why| error(why.to_string()))
         }
