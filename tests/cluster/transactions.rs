@@ -202,12 +202,15 @@ fn links_for_watch_are_bounded_and_end_with_their_clients() {
         some.iter_mut().for_each(|client| assert_eq!(client.read().expect("it is answered"), Value::ok()));
     }
     assert_eq!(last_sent(primary, "watch"), MOST);
-    let mut late = other.client();
-    assert!(late.ask("WATCH k").error_text().starts_with("ERR at most 1024 clients"));
-    assert!(exec(&mut late, &["SET k unguarded"]).error_text().starts_with("EXECABORT"));
-    ok(&mut clients[0], "UNWATCH");
-    ok(&mut late, "WATCH k");
-    assert_eq!(exec(&mut late, &["EXISTS k"]), array([Value::Int(0)]));
+    // Further clients share a link.
+    let mut late: Vec<Client> = (0..100).map(|_| other.client()).collect();
+    late.iter_mut().for_each(|client| ok(client, "WATCH k"));
+    assert_eq!(last_sent(primary, "watch"), MOST);
+    assert_eq!(exec(&mut late[0], &["INCR k"]), array([Value::Int(1)]));
+    for client in late[1..].iter_mut().chain(&mut clients[..3]) {
+        assert_eq!(exec(client, &["INCR k"]), Value::NilArray);
+    }
+    assert_eq!(late[0].ask("GET k"), Value::bulk("1"));
     drop(clients);
     eventually("the links have ended", || last_sent(primary, "watch") == 0);
 }

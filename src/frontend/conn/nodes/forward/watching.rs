@@ -84,6 +84,10 @@ pub(crate) fn watch_at_primary(
             None
         }
         (None, _) if !core.cluster.watches.has_room_for_link() => {
+            if distributes {
+                // Sessions share one link, but make EXEC a distributed transaction.
+                return Some(watch_at_nodes(core, index, args));
+            }
             core.cluster.watches.abort(conn, Abort::Error(too_many_links()));
             core.connections[index].session.transaction.watches = true;
             core.refuse(index, too_many_links(), Some(spec.called(args)));
