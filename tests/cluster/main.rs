@@ -37,6 +37,7 @@ mod messages;
 mod own_registry;
 mod panics;
 mod promises;
+mod queues;
 mod rights;
 mod shared_state;
 mod single_redis;

@@ -238,13 +238,18 @@ impl Participant {
             Decision { id, home, prepared, names }
         });
         self.has_ended = decision.is_none();
+        // A write to one slot cannot be torn, so it needs no more copies than any other write to its table.
+        let is_async = |effect: &Effect| with_core(|core| core.owner.context.is_async(effect.table));
+        let needs_copies = decision.is_some() || !effects.iter().all(is_async);
         // After a failure, `serve` ends this phase before anything else runs: the session is removed, or is in doubt.
         self.enter(Phase::Deciding);
         let shards = self.latches.write(origin, effects, adds).await?;
         self.decision = decision;
         sometimes!(DecisionNotCopied, home.is_some());
-        let copied = self.await_copies(&shards, true, session.losses.ready()).await;
-        copied.filter(|copied| *copied != Err(Failure::Unavailable)).unwrap_or(Err(Failure::Lost))?;
+        if needs_copies {
+            let copied = self.await_copies(&shards, true, session.losses.ready()).await;
+            copied.filter(|copied| *copied != Err(Failure::Unavailable)).unwrap_or(Err(Failure::Lost))?;
+        }
         self.enter(Phase::Decided);
         if let Some(home) = home {
             decisions::check_outcome(id, home, true);
