@@ -4,7 +4,7 @@
 
 use crate::distributed::{all_primaries, spread};
 use haypile_tests::harness::{Client, Options, Server, Value};
-use haypile_tests::nodes::eventually;
+use haypile_tests::nodes::{eventually, replicate};
 
 /// The socket is closed with replies unread, or before they come. Either way the server gets a reset.
 fn all_runs(server: &Server) {
@@ -50,4 +50,31 @@ fn a_blocking_command_of_a_client_that_has_left_runs_unless_it_would_wait() {
         assert_eq!(admin.ask(&format!("LPOP {list}")), Value::bulk("later"), "{keys}");
         assert_eq!(admin.ask(&format!("GETDEL {b}behind")), Value::bulk("1"), "{keys}");
     }
+}
+
+/// Sends these commands, and resets the connection by closing it with a reply unread.
+fn reset_after(server: &Server, commands: &str) {
+    let mut client = server.client();
+    client.write_raw(format!("PING\r\n{commands}").as_bytes()).unwrap();
+    eventually("it has a reply", || client.has_reply());
+}
+
+#[test]
+fn a_client_that_has_left_can_stop_the_server() {
+    let mut server = Server::start(Options::shards(2));
+    reset_after(&server, "DEBUG SLEEP 0.5\r\nSET k v\r\nSHUTDOWN\r\nPING\r\n");
+    assert!(server.wait_for_end().success(), "{}", server.log_tail());
+}
+
+#[test]
+fn clients_that_have_left_do_not_stay_for_a_replica() {
+    let primary = Server::start(Options::shards(2).with(&["--consensus-level", "1"]));
+    let replica = Server::start(Options::shards(2));
+    replicate(&replica, &primary);
+    eventually("it takes writes", || primary.client().ask("SET k v") == Value::ok());
+    replica.signal("STOP");
+    (0..10).for_each(|n| reset_after(&primary, &format!("DEBUG SLEEP 0.05\r\nSET k{n} v\r\n")));
+    let mut admin = primary.client();
+    eventually("they are gone", || admin.info("connected_clients") <= 2);
+    replica.signal("CONT");
 }

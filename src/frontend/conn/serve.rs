@@ -270,7 +270,11 @@ impl Serving {
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
                 Some(index) if error.is_none() => departure::half_closed(&mut self.core, index),
-                Some(index) => departure::broken(self, index)?,
+                Some(index) => {
+                    if departure::broken(&mut self.core, &mut self.ring, index)? {
+                        self.close(index)?;
+                    }
+                }
                 None => self.ring.close(socket)?,
             },
             RingEvent::AcceptFailed { error, .. } => {
@@ -387,7 +391,7 @@ impl Serving {
             }
             self.ring.stop_all_listening().map_err(|error| Fault::new("closing the listeners", error))?;
             self.stopping = Some(Stopping { by: Instant::now() + limits::SHUTDOWN_WAIT, flushing: false });
-            for (_, connection) in core.connections.iter().filter(|(_, connection)| connection.asked_to_stop)
+            for (_, connection) in core.connections.iter().filter(|(_, of)| of.asked_to_stop && !of.is_broken)
             {
                 self.ring
                     .keep_open(connection.socket)

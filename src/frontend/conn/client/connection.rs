@@ -107,7 +107,7 @@ pub struct Connection {
     /// The client sends nothing more: see `departure.rs`.
     pub ended: bool,
     /// It has ended, and its socket is closed. Replies are dropped.
-    pub(super) is_broken: bool,
+    pub(crate) is_broken: bool,
     /// Of a link: this side is closed once all output is sent.
     pub(crate) is_half_closing: bool,
     /// Runs no more commands, and is closed once all replies are sent.

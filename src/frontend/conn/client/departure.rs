@@ -3,20 +3,22 @@
 //! There is one rule, that of Redis. All that has arrived runs, until a command waits for somebody else. That command and
 //! those behind it are dropped.
 
-use super::connection::{ConnIndex, WaitsFor};
+use super::connection::{ConnIndex, Connection, WaitsFor};
 use super::fairness;
 use crate::conn::core::Core;
-use crate::conn::serve::Serving;
 use haypile_base::limits::HALF_CLOSE_WITHIN_MS;
 use haypile_base::resp::reply::Reply;
 use haypile_io::runtime::ring::SocketRing;
 use std::io;
 
+/// How long the commands of a broken connection may make no progress. A failover takes less.
+const BROKEN_IDLE_MAX_MS: u64 = 10_000;
+
 fn waits_for(core: &Core, index: ConnIndex) -> WaitsFor {
     let connection = &core.connections[index];
     let conn = connection.id;
     let is_paused = core.holding.is_paused() && core.holding.is_held(conn);
-    if is_paused || core.sleeps(conn) || core.holding.limiter.holds(conn, &connection.session) {
+    if is_paused || core.waits.has_blocked(conn) || core.holding.limiter.holds(conn, &connection.session) {
         WaitsFor::Others
     } else if connection.may_wait_forever() {
         let now_ms = core.owner.context.clock.monotonic_ms();
@@ -82,25 +84,33 @@ pub(crate) fn half_closed(core: &mut Core, index: ConnIndex) {
     core.connections.queue_output(index);
 }
 
-/// The connection has broken, as it does when a client closes it without reading its replies.
-pub(crate) fn broken(serving: &mut Serving, index: ConnIndex) -> io::Result<()> {
-    let is_over = waits_for(&serving.core, index) == WaitsFor::Others;
-    let Core { connections, commands, execs, .. } = &mut serving.core;
+/// The connection has broken, as it does when a client closes it without reading its replies. Returns whether it is to be
+/// removed now.
+pub(crate) fn broken(core: &mut Core, ring: &mut SocketRing, index: ConnIndex) -> io::Result<bool> {
+    let is_over = waits_for(core, index) == WaitsFor::Others;
+    let Core { connections, commands, execs, .. } = core;
     let connection = &mut connections[index];
     let session = &connection.session;
     // A node tells its clients that their commands may have run, and goes on. So these must not run much later.
     if session.is_forwarded || session.is_primary || session.is_own || session.link.is_some() {
-        fairness::run_rest(&mut serving.core, index);
-        return serving.close(index);
+        fairness::run_rest(core, index);
+        return Ok(true);
     }
     let may_write = connection.blocked
         || execs.any_of(connection.id)
         || connection.pending.unanswered().any(|name| commands.may_write(name, 0));
     if is_over || connection.leaving || !may_write {
-        return serving.close(index);
+        return Ok(true);
     }
     (connection.is_broken, connection.sending_bytes) = (true, 0);
-    serving.ring.close(connection.socket)?;
-    half_closed(&mut serving.core, index);
-    Ok(())
+    ring.close(connection.socket)?;
+    half_closed(core, index);
+    Ok(false)
+}
+
+/// Whether a broken connection can be removed. It counts towards `maxclients`, so it does not stay for replies that wait
+/// for replicas.
+pub(super) fn is_spent(connection: &Connection, monotonic_ms: u64) -> bool {
+    connection.closing && connection.pending.is_empty()
+        || monotonic_ms >= connection.session.last_command_ms + BROKEN_IDLE_MAX_MS
 }

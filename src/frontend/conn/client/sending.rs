@@ -56,6 +56,9 @@ impl Serving {
             tracing::warn!(client = *client, "output buffer over its limit: connection closed");
             return Ok(true);
         }
+        if connection.is_broken && departure::is_spent(connection, monotonic_ms) {
+            return Ok(true);
+        }
         // The ring may have ended a send whose event is still deferred.
         if connection.sending_bytes > 0 || !connection.is_broken && ring.sending(connection.socket) {
             return Ok(false);

@@ -243,6 +243,11 @@ impl Waits {
         self.by_conn.get(&ticket.conn()).is_some_and(|wait| wait.ticket == ticket)
     }
 
+    /// Whether its command sleeps, or has slept and is to run again.
+    pub(crate) fn has_blocked(&self, conn: u64) -> bool {
+        self.by_conn.get(&conn).is_some_and(|wait| wait.blocked || wait.phase == Phase::Sleeping)
+    }
+
     pub fn sleeps(&self, conn: u64) -> bool {
         self.by_conn.get(&conn).is_some_and(|wait| wait.phase == Phase::Sleeping)
     }
