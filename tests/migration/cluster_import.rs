@@ -580,3 +580,17 @@ fn nothing_is_replaced_unless_the_source_can_be_followed() {
     assert_eq!(cluster.client().ask("GET ours"), Value::bulk("1"));
     assert!(!import.child.wait().unwrap().success());
 }
+
+#[test]
+fn an_import_is_repeated_though_its_source_uses_other_databases_by_now() {
+    let (source, cluster) = (redis(&[]), Cluster::of(1));
+    let (from, mut there) = (["--from", &source.address().to_string()], source.client());
+    there.must_all(&["SELECT 2", "SET job 1"].map(words));
+    let mut import = cluster.import(&from);
+    import.says("Type finish");
+    import.kill9();
+    there.must_all(&["DEL job", "SELECT 3", "SET job 2"].map(words));
+    cluster.import(&[&from[..], &["--finish"]].concat()).succeeds();
+    let replies = cluster.client().must_all(&["SELECT 2", "GET job", "SELECT 3", "GET job"].map(words));
+    assert_eq!((&replies[1], &replies[3]), (&Value::NilBulk, &Value::bulk("2")));
+}

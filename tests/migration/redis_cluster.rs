@@ -518,3 +518,22 @@ fn an_import_from_a_redis_cluster_leaves_alone_a_table_that_others_begin_to_use(
     finish(import);
     assert_eq!(other.ask("GET order"), Value::bulk("1"));
 }
+
+#[test]
+fn a_repeated_import_keeps_the_keys_at_which_it_has_ended() {
+    let Some(options) = Options::valkey_9() else { return };
+    let (valkey, cluster) =
+        (RedisNodes::start(options.with(&["--cluster-databases", "8"]), 0), single_node());
+    let start = || Program::start("import", &cluster.url, &["--from", &valkey.address(0)]);
+    let mut import = start();
+    follows(&mut import);
+    let mut other = cluster.nodes[0].client();
+    other.must_all(&["SELECT 5", "SET order 1"].map(words));
+    assert_eq!(
+        valkey.nodes[0].client().must_all(&["SELECT 5", "SET b 1"].map(words)),
+        [Value::ok(), Value::ok()]
+    );
+    fails(import, "has begun to use database 5");
+    fails(start(), "\"order\" in database 5");
+    assert_eq!(other.ask("GET order"), Value::bulk("1"));
+}

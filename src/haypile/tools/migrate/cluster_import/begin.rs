@@ -22,31 +22,39 @@ const EMPTY_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The value of `KEY`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportMarker {
     /// A random id of this process.
     run: String,
-    /// The addresses of the sources, and the databases that they used at the start.
+    /// The addresses of the sources.
     from: String,
+    /// As of the start.
+    claimed: Claimed,
 }
 
 impl ImportMarker {
     fn new(sources: &[RedisSource], claimed: &Claimed) -> ImportMarker {
         let mut from: Vec<String> = sources.iter().map(|source| source.server.to_string()).collect();
         from.sort_unstable();
-        from.extend(claimed.all().into_iter().filter(|db| *db > 0).map(|db| format!("db{db}")));
-        ImportMarker { run: format!("{:016x}", fastrand::u64(..)), from: from.join(" ") }
+        ImportMarker {
+            run: format!("{:016x}", fastrand::u64(..)),
+            from: from.join(" "),
+            claimed: claimed.clone(),
+        }
     }
 
     pub fn read(router: &mut KeyRouter) -> Result<Option<ImportMarker>, String> {
         let text = router.ask(0, &[b"GET", KEY.as_bytes()])?.text();
-        Ok(text
-            .split_once(' ')
-            .map(|(run, from)| ImportMarker { run: run.to_owned(), from: from.to_owned() }))
+        let (text, claimed) = Claimed::split_marker(&text);
+        Ok(text.split_once(' ').map(|(run, from)| ImportMarker {
+            run: run.to_owned(),
+            from: from.to_owned(),
+            claimed,
+        }))
     }
 
     fn text(&self) -> String {
-        format!("{} {}", self.run, self.from)
+        format!("{} {}{}", self.run, self.from, self.claimed.in_marker())
     }
 
     fn write(&self, router: &mut KeyRouter) -> Result<(), String> {
@@ -113,16 +121,18 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
     functions::examine(&mut sources, &mut router, options.replace);
     let claimed = Claimed::new(dbs);
     let marker = ImportMarker::new(&sources, &claimed);
-    match found_keys(&mut router, &tables, (&marker, &claimed))? {
+    match found_keys(&mut router, &tables, &marker)? {
         Found::Nothing => {}
-        Found::Own => {
+        Found::Own(dbs) => {
+            // It names the earlier attempt's tables until they are empty.
+            let marker = ImportMarker { claimed: Claimed::new(dbs.clone()), ..marker.clone() };
             if !marker.replace(&mut router)? && !options.replace {
                 return Err("another program has just finished the same import".into());
             }
             println!("beginning anew what was begun before");
             // Let the commands finish that the other import has already sent.
             sleep(PAUSE);
-            empty(&mut router, &claimed.all())?;
+            empty(&mut router, &dbs)?;
         }
         Found::Others(what) if !options.replace => {
             return Err(format!("the cluster has {what}: --replace drops them in all tables"));
@@ -169,32 +179,25 @@ fn check(info: &Info) -> Result<(), String> {
 /// The keys that the cluster has at the start.
 enum Found {
     Nothing,
-    /// Only those of an earlier attempt of the same import.
-    Own,
+    /// Only those of an earlier attempt of the same import, which has claimed these tables.
+    Own(Vec<u32>),
     /// With words that name them.
     Others(String),
 }
 
-fn found_keys(
-    router: &mut KeyRouter,
-    tables: &[u32],
-    (marker, claimed): (&ImportMarker, &Claimed),
-) -> Result<Found, String> {
+fn found_keys(router: &mut KeyRouter, tables: &[u32], marker: &ImportMarker) -> Result<Found, String> {
     let before = ImportMarker::read(router)?;
     if let Some(other) = before.as_ref().filter(|before| before.from != marker.from) {
         return Ok(Found::Others(format!("keys of another import, from {}", other.from)));
     }
-    let mut found = Found::Nothing;
-    for &db in tables {
-        match router.ask(db, &[b"RANDOMKEY"])? {
-            Reply::Text(_) if before.is_some() && claimed.has(db) => found = Found::Own,
-            Reply::Text(key) => {
-                return Ok(Found::Others(format!("keys, such as \"{}\" in table {db}", readable(&key))));
-            }
-            _ => {}
+    let is_own = |db: &u32| before.as_ref().is_some_and(|before| before.claimed.has(*db));
+    let (own, others): (Vec<u32>, Vec<u32>) = tables.iter().copied().partition(is_own);
+    for db in others {
+        if let Reply::Text(key) = router.ask(db, &[b"RANDOMKEY"])? {
+            return Ok(Found::Others(format!("keys, such as \"{}\" in table {db}", readable(&key))));
         }
     }
-    Ok(found)
+    Ok(if own.is_empty() { Found::Nothing } else { Found::Own(own) })
 }
 
 /// FLUSHALL would also empty a table that has been added since these were checked. The marker's table comes last, so

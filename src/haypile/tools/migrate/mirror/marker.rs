@@ -27,7 +27,7 @@ pub fn unfinished(source: &str, key: &str) -> String {
 
 pub(super) struct Marker {
     key: &'static str,
-    /// A random id of this process, and then `from`.
+    /// A random id of this process, and then `from` and the databases that are claimed at the start.
     value: String,
     /// The source of an import and its fingerprint. While both are the same, it has lost no keys, and the import may be
     /// repeated without `--replace`. An export may not: if the cluster has failed, clients have gone to the Redis without a
@@ -51,7 +51,7 @@ impl Marker {
 
     /// Sets the marker, unless the migration has to be refused.
     pub fn claim(
-        &self,
+        &mut self,
         source: &mut dyn Side,
         target: &mut dyn Side,
         replaces: bool,
@@ -70,6 +70,7 @@ impl Marker {
             ));
         }
         let before = ask(target, 0, &["GET", self.key])?.text();
+        let (before, claimed_before) = Claimed::split_marker(&before);
         let is_repeated = before.split_once(' ').is_some_and(|(_, from)| Some(from) == self.from.as_deref());
         if !replaces && is_repeated {
             let own = target.libraries()?;
@@ -89,7 +90,7 @@ impl Marker {
                 return Err(format!("{} has {contents}: --replace drops them all{warning}", target.name()));
             }
         }
-        let mut used = vec![0];
+        let mut used = if is_repeated { claimed_before.all() } else { Vec::new() };
         for db in random_keys(source)?.into_keys() {
             let selected = ask(target, db, &["EXISTS", self.key]);
             selected.map_err(|why| format!("{} has keys in database {db}, but {why}", source.name()))?;
@@ -97,7 +98,9 @@ impl Marker {
         }
         if replaces {
             used.extend(target.databases().into_iter().map(|(_, db)| db));
-        } else if let Some((db, key)) = random_keys(target)?.into_iter().find(|(db, _)| !used.contains(db)) {
+        } else if let Some((db, key)) =
+            random_keys(target)?.into_iter().find(|(db, _)| !claimed_before.has(*db))
+        {
             return Err(format!("{} has {}: --replace drops them all", target.name(), described(db, &key)));
         }
         // The pause is not ended here: the writes that it holds would be confirmed to their clients, and then overwritten.
@@ -111,9 +114,11 @@ impl Marker {
             (false, true) => &["XX"],
             (false, false) => &["NX"],
         };
+        let claimed = Claimed::new(used);
+        self.value += &claimed.in_marker();
         match ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? {
             Reply::Nil => Err(self.overtaken(target)),
-            _ => Ok(Claimed::new(used)),
+            _ => Ok(claimed),
         }
     }
 

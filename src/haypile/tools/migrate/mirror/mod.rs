@@ -120,7 +120,7 @@ pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<Exit
 fn run(
     mut source: Box<dyn Side>,
     mut target: Box<dyn Side>,
-    marker: Marker,
+    mut marker: Marker,
     choices: Choices,
 ) -> Result<ExitCode, String> {
     let claimed = marker.claim(&mut *source, &mut *target, choices.replace)?;
