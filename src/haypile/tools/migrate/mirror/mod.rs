@@ -93,7 +93,7 @@ fn check_types(source: &mut dyn Side) -> Result<(), String> {
                 parse_scan(&source.ask_at(&address, db, &[b"SCAN", &cursor, b"COUNT", b"1000"])?)?;
             let names: Vec<DbKey> = keys.into_iter().map(|key| DbKey { db, key }).collect();
             let requests: Vec<_> =
-                names.iter().map(|name| Request::new(name, &[b"TYPE", &name.key[..]])).collect();
+                names.iter().map(|name| Request::new(name, &[&b"TYPE"[..], &name.key])).collect();
             for (name, answer) in names.iter().zip(source.ask(&requests)) {
                 let kind = answer.map_err(|why| format!("key {name}: {why}"))?.replies[0].text();
                 if !KNOWN.contains(&&*kind) {
