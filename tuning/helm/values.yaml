@@ -34,6 +34,8 @@ config:
 
 # The Secret with the variables for S3, such as AWS_ACCESS_KEY_ID, for config.cluster_backup and config.cluster_archive.
 s3SecretName: ""
+# The service account of the nodes, such as one that has a role for S3. You create it. Empty means `default`.
+serviceAccountName: ""
 
 storage:
   size: 10Gi

@@ -51,6 +51,7 @@ resources:
   requests: {cpu: 500m, memory: 1.5Gi, ephemeral-storage: null}
   limits: {cpu: 1.5, memory: 3e9}
 seccompProfile: null
+serviceAccountName: backups
 service: {annotations: {internal: true}}
 podAnnotations: {prometheus.io/scrape: true, prometheus.io/port: 9321, large: 10000000, gone: null}
 nodeSelector: {generation: 7}
@@ -128,6 +129,7 @@ fn a_values_file_means_what_it_says() {
         ("/template/metadata/annotations/large", json!("10000000")),
         ("/template/spec/terminationGracePeriodSeconds", json!(1_000_000)),
         ("/template/spec/imagePullSecrets", json!([{"name": "mine"}, {"name": "yours"}])),
+        ("/template/spec/serviceAccountName", json!("backups")),
         ("/template/spec/nodeSelector", json!({"generation": "7"})),
         ("/template/spec/tolerations/0/tolerationSeconds", json!(3_600_000)),
         ("/template/spec/containers/0/image", json!("haypile:1.10")),

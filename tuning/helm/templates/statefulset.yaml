@@ -33,6 +33,9 @@ spec:
         {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ include "haypile.grace" . }}
+      {{- with include "haypile.verbatim" (list "serviceAccountName" .Values.serviceAccountName) }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
