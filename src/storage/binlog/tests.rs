@@ -437,6 +437,29 @@ fn the_power_may_fail_at_the_first_write_of_a_term() {
 }
 
 #[test]
+fn the_power_may_fail_when_all_before_a_new_segment_is_persisted() {
+    for (seed, is_written) in (0..100).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let disk = SimDisk::new(seed);
+        let mut writer = open_new(&disk).writer;
+        let persisted = append(&mut writer, b"persisted");
+        writer.write().expect("the disk works");
+        sync(&mut writer);
+        writer.begin_segment();
+        append(&mut writer, b"never synced");
+        if is_written {
+            writer.write().expect("the disk works");
+        }
+        writer.set_retention(super::writer::Retention::of(0));
+        writer.retain(Lsn(persisted + 1), 1);
+        reserve(&mut writer);
+        disk.crash(seed);
+        if let Err(error) = open_at(&disk, persisted, None) {
+            panic!("seed {seed}: {error}");
+        }
+    }
+}
+
+#[test]
 fn damage_in_what_rocksdb_has_persisted_is_skipped_and_never_cut() {
     let disk = SimDisk::new(1);
     let mut writer = open_new(&disk).writer;

@@ -89,6 +89,8 @@ pub struct Writer {
     /// must not count frames of the next one.
     in_file: Arc<AtomicU64>,
     durable: Lsn,
+    /// The first LSN of the segment with which this writer began. Only its header was durable before its first frame.
+    began_at: Lsn,
     time_ms: u64,
     /// The next frame starts a segment, with this term.
     next_term: Option<u64>,
@@ -170,6 +172,7 @@ impl Writer {
             written: last,
             in_file: Arc::new(AtomicU64::new(last.0)),
             durable: last,
+            began_at: header.first,
             time_ms: header.time_ms,
             next_term: None,
             unsynced: vec![(file.clone(), path.clone())],

@@ -100,7 +100,8 @@ impl Writer {
             _ => self.header.open_from,
         };
         let group = self.groups.iter().copied().min().unwrap_or(self.next);
-        recovery_from.min(open_from).min(group).min(self.durable.next())
+        // A start needs a segment whose name and header are durable, even if it replays nothing.
+        recovery_from.min(open_from).min(group).min(self.durable.max(self.began_at))
     }
 
     /// Bytes in the closed segments that hold nothing but frames after this LSN.
