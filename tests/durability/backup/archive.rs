@@ -117,6 +117,25 @@ fn any_moment_can_be_restored_also_behind_a_crash() {
 }
 
 #[test]
+fn a_log_that_is_retired_as_fast_as_it_is_written_leaves_no_gap() {
+    let place = temporary();
+    let archive = text(place.path());
+    let short_log = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "0"];
+    let under = ["env", "HAYPILE_KNOBS=flush-bytes=200000"].map(String::from).into();
+    let server = Server::start(Options { under, ..archiving(1, archive).with(&short_log) });
+    let mut client = server.client();
+    has_base(&mut client);
+    for round in 0..200 {
+        assert_eq!(client.must(&args!["SET", format!("key{round}"), vec![b'v'; 100_000]]), Value::ok());
+        thread::sleep(Duration::from_millis(5));
+    }
+    let moment = shown(now_ms());
+    archived(&mut client);
+    let node = restored_at(archive, &["--at", &moment], Options::shards(1));
+    assert_eq!(node.server.client().ask("DBSIZE"), Value::Int(200));
+}
+
+#[test]
 fn the_state_before_a_mistake_comes_back() {
     let place = temporary();
     let archive = text(place.path());

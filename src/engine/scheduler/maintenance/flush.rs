@@ -38,6 +38,8 @@ const FILLED_BYTES_PER_MS: u64 = 600_000;
 const GARBAGE_WAIT_MS: u64 = 10_000;
 /// The same on a full disk.
 const GARBAGE_WAIT_FULL_MS: u64 = 500;
+/// An archive looks for new segments once a second. One that is retired before that leaves a gap there.
+const ARCHIVE_LINKS_WITHIN_MS: u64 = 5_000;
 /// How long an unflushed participant record may keep the log of its coordinator shard from being retired.
 const PARTICIPANT_RECORDS_WAIT_MS: u64 = 60_000;
 /// Pause after the disk had no space.
@@ -260,9 +262,14 @@ impl Flusher {
     }
 
     /// Retires the log that is beyond its retention, unless a backup is linking it.
-    pub(crate) fn retire_log(&self, shard: &mut Shard, now_ms: u64) {
+    pub(crate) fn retire_log(&self, shard: &mut Shard, now_ms: u64, has_archive: bool) {
         if self.kept_for != Some(KeptFor::Backup) {
-            shard.log.retain(self.recovery_from, now_ms);
+            let unlinked = if has_archive {
+                shard.log.first_recent(now_ms, ARCHIVE_LINKS_WITHIN_MS)
+            } else {
+                Lsn(u64::MAX)
+            };
+            shard.log.retain(self.recovery_from.min(unlinked), now_ms);
         }
     }
 
@@ -583,7 +590,7 @@ impl Flusher {
         let keep_from =
             flush.commit_record_floor.map_or(flush.upto.next(), |oldest| oldest.min(flush.upto.next()));
         self.recovery_from = keep_from;
-        shard.log.retain(keep_from, context.clock.now_ms());
+        self.retire_log(shard, context.clock.now_ms(), context.disk.settings.has_archive);
         let participant = shard.id;
         for (coordinator, number) in flush.participant_records {
             let step = Step::PartsPersisted { home: coordinator, participant, number };
