@@ -293,7 +293,7 @@ fn short_commands_on_several_shards_do_not_wait_for_long_ones() {
     let mut client = server.client();
     let sets: Vec<String> = (0..4).map(|at| key_on(at % 2, at as usize)).collect();
     for (at, set) in sets.iter().enumerate() {
-        let members = (0..20_000).map(|member: u32| member.to_string().into_bytes());
+        let members = (0..80_000).map(|member: u32| member.to_string().into_bytes());
         client.must(&args!["SADD", format!("large{set}")].into_iter().chain(members).collect::<Vec<_>>());
         client.must(&args!["SADD", set, "a", at.to_string()]);
     }
@@ -305,7 +305,7 @@ fn short_commands_on_several_shards_do_not_wait_for_long_ones() {
         format!("SMOVE {} {} z", sets[0], sets[1]),
     ];
     waits_beside(&server, &heavy, &others);
-    assert_eq!(client.must(&heavy), Value::Int(20_000));
+    assert_eq!(client.must(&heavy), Value::Int(80_000));
 }
 
 /// The admin port may be kept from its CPU at any moment. Here that is while it waits for the sizes of the tables.
