@@ -21,9 +21,8 @@ use haypile_tests::redis_data::today::{self, Detail, assert_same, describe, run_
 use haypile_tests::redis_data::{run_all, values, words, write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 use tempfile::TempDir;
 
@@ -128,11 +127,7 @@ fn a_cluster_comes_back_on_other_nodes_with_its_tables_users_functions_and_param
     let (old, (_dir, place)) =
         (Cluster::start(3, &Options::shards(2).with(&["--default-slot-num", "64"])), location());
     old.must("table add jobs --layout single --consistency majority --slots 8 --max-disk-bytes 1GiB");
-    let mut adding = Command::new(haypile_binary());
-    adding.args(["cluster", "table", "add", "orders", "--copies", "2", "--ask-password", &old.url]);
-    let mut adding = adding.stdin(Stdio::piped()).spawn().unwrap();
-    adding.stdin.take().unwrap().write_all(b"secret\n").unwrap();
-    assert!(adding.wait().unwrap().success());
+    old.add_table_with_password("orders", "2");
     old.must("config set slowlog-max-len 77");
     let (mut client, mut jobs) = (old.nodes[0].client(), in_table(&old.nodes[1], 1));
     let library = "#!lua name=shop\nredis.register_function('seven', function() return 7 end)";

@@ -1,21 +1,15 @@
 //! What users may do who are confined to some tables of a cluster.
 
 use haypile_tests::args;
-use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::process::{Command, Stdio};
 
 /// Table 1 is `orders`, with a password, and table 2 is `others`. The user `confined` has only the first.
 fn cluster() -> Cluster {
     let cluster = Cluster::start(1, &Options::shards(2).with(&["--cluster-copies", "1"]));
-    let mut add = Command::new(haypile_binary());
-    add.args(["cluster", "table", "add", "orders", "--copies", "1", "--ask-password", &cluster.url]);
-    let mut add = add.stdin(Stdio::piped()).spawn().unwrap();
-    add.stdin.take().unwrap().write_all(b"secret\n").unwrap();
-    assert!(add.wait().unwrap().success());
+    cluster.add_table_with_password("orders", "1");
     cluster.must("table add others --copies 1");
     let user = "ACL SETUSER confined on >secret ~* &* db=1 +@all -acl -config";
     eventually("there is the user", || cluster.nodes[0].client().ask(user) == Value::ok());

@@ -3,6 +3,7 @@
 use super::eventually;
 use crate::harness::{Options, Server, assert_no_panic, haypile_binary};
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::process::{Command, Stdio};
 
 /// What `haypile cluster` prints for these arguments, and whether it succeeds.
@@ -51,6 +52,15 @@ impl Cluster {
 
     pub fn tool(&self, arguments: &str) -> (String, bool) {
         tool(&self.url, arguments)
+    }
+
+    /// Adds a table whose password is `secret`.
+    pub fn add_table_with_password(&self, name: &str, copies: &str) {
+        let mut add = Command::new(haypile_binary());
+        add.args(["cluster", "table", "add", name, "--copies", copies, "--ask-password", &self.url]);
+        let mut add = add.stdin(Stdio::piped()).spawn().expect("it runs");
+        add.stdin.take().expect("piped").write_all(b"secret\n").expect("it reads");
+        assert!(add.wait().expect("it ends").success());
     }
 
     /// As `tool`, for a command that must succeed. A node that has just come back still counts as silent for
