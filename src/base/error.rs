@@ -50,6 +50,11 @@ impl ClientError {
     pub const OOM: ClientError =
         ClientError::fixed("OOM command not allowed when used memory > 'maxmemory'.");
 
+    /// Internal: the keys are being copied from a primary.
+    #[doc(hidden)]
+    pub const INCOMPLETE: ClientError =
+        ClientError::fixed("LOADING a full sync has not ended, so this node has only a part of the data");
+
     pub const DISK_FAILED: ClientError =
         ClientError::fixed("ERR a disk has failed: the keys on it cannot be read or written");
 

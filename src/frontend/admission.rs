@@ -19,9 +19,6 @@ use haypile_replication::protocol::handshake::RECOVERS;
 const QUOTED_MAX_BYTES: usize = 128;
 
 /// Clients know the first word from Redis, and retry.
-pub(crate) const INCOMPLETE: ClientError =
-    ClientError::fixed("LOADING a full sync has not ended, so this node has only a part of the data");
-
 /// The state of the node, as far as commands are refused because of it.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeState {
@@ -203,7 +200,7 @@ pub fn may_write(
 /// During a full sync the keys are of different moments. Commands that only list or count keys still run.
 pub(crate) fn may_use_keys(node_state: NodeState, run: Run) -> Result<(), ClientError> {
     let uses_keys = || matches!(run, Run::Keys(_)) || run.spec().has(flag::RUNS_SCRIPT);
-    if node_state.is_incomplete && uses_keys() { Err(INCOMPLETE) } else { Ok(()) }
+    if node_state.is_incomplete && uses_keys() { Err(ClientError::INCOMPLETE) } else { Ok(()) }
 }
 
 /// Whether a command runs although the node is loading. In sharding mode the primaries of the slots that it replicates may

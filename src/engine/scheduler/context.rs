@@ -13,6 +13,7 @@ use super::published::Published;
 use super::recorders::Recorders;
 use crate::routing::topology::SlotMap;
 use crate::shard::call::Call;
+use crate::shard::latch::LatchTarget;
 use crate::shard::snapshot::Readers;
 use bytes::Bytes;
 use haypile_base::clock::Clock;
@@ -164,6 +165,13 @@ impl Context {
     #[inline]
     pub fn incomplete(&self) -> Incomplete {
         self.published.incomplete.get_through(&self.incomplete)
+    }
+
+    /// Whether a full sync has begun for these keys. It may have since their command was admitted, so this is asked
+    /// whenever the keys are read. No copy reaches a shard before its core would say yes.
+    #[inline]
+    pub(super) fn is_incomplete(&self, names: impl FnOnce() -> LatchTarget) -> bool {
+        self.published.incomplete.is_any() && self.incomplete().hides(&names(), &self.map, self.setting.hash)
     }
 
     /// At a start: if an import tool was holding expiry back, nothing is deleted until the tool sets a new limit or the

@@ -193,6 +193,11 @@ impl MultiShardSteps {
     ) {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
+        if txn_id.conn != 0 && fetch != Fetch::Nothing && context.is_incomplete(|| names.clone()) {
+            self.acquiring.remove(&(txn_id, shard));
+            let failed = StepDone::Failed { gather: txn_id, shard, reply: ClientError::INCOMPLETE.into() };
+            return context.send(txn_id.core, Message::StepDone(failed));
+        }
         if fetch == Fetch::Reader {
             let (data, hash_of) = (&mut local.shard.data, |table| context.hash_of(table));
             match names {

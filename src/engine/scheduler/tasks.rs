@@ -456,6 +456,7 @@ impl Tasks {
             let shard = &mut local.of_mut(task.call.shard).shard;
             if matches!(task.waits_for, WaitsFor::LatchesForPool)
                 && obstacle(shard, &task.call.call(), task.sender()).is_none()
+                && !context.is_incomplete(|| LatchTarget::Keys(task.call.call().key_names()))
             {
                 self.run_on_pool(id, shard, context);
             } else {

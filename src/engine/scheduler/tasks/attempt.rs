@@ -97,6 +97,9 @@ pub(super) fn attempt_next(
     if local.shard.has_failed() {
         return Attempt::Done(ClientError::DISK_FAILED.into(), LogWait::NONE);
     }
+    if context.is_incomplete(|| LatchTarget::Keys(call.key_names())) {
+        return Attempt::Done(ClientError::INCOMPLETE.into(), LogWait::NONE);
+    }
     if let Some(obstacle) = obstacle(&local.shard, call, sender) {
         return Attempt::Awaited(Box::new(obstacle));
     }

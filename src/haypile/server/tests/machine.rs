@@ -14,6 +14,7 @@ use haypile_base::slot::{CoreId, ShardId, SlotHash, TableId};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::context::CoreSettings;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::jobs::JobResult;
 use haypile_engine::scheduler::jobs::{Background, CorePools};
 use haypile_engine::scheduler::messages::{
@@ -467,6 +468,10 @@ impl Machine {
     /// Makes the node a replica, or a primary again.
     pub fn set_replica(&self, is_replica: bool) {
         self.cores.iter().for_each(|core| core.owner.context.published.set_replica(is_replica));
+    }
+
+    pub fn set_incomplete(&self, incomplete: Incomplete) {
+        self.cores.iter().for_each(|core| core.owner.context.published.incomplete.set(incomplete.clone()));
     }
 
     pub fn log_ends(&self) -> Vec<u64> {

@@ -5,10 +5,11 @@ use super::machine::{Event, Machine, Plant, Request};
 use bytes::Bytes;
 use haypile_base::config::Fsync;
 use haypile_base::error::ClientError;
-use haypile_base::limits::COMMIT_OPS_MAX;
+use haypile_base::limits::{ARGS_PER_TURN_MAX, COMMIT_OPS_MAX};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{ShardId, Slot};
 use haypile_base::value::Blob;
+use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ShardBatch};
 use haypile_storage::binlog::Touch;
 use haypile_storage::binlog::sim::SimDisk;
@@ -78,6 +79,28 @@ fn a_large_write_that_is_not_logged_when_the_node_becomes_a_replica_is_refused()
     }
     assert_eq!(done + refused, 24, "none is done in part");
     assert!(done > 0 && refused > 2, "{done} done, {refused} refused");
+}
+
+/// The machine admits every command, as a core does that has not heard of the full sync yet.
+#[test]
+fn a_read_that_was_admitted_before_a_full_sync_gets_none_of_its_data() {
+    for shards in [1, 4] {
+        let memory = SharedMemory::new(1 << 20, 1).expect("RocksDB can be prepared");
+        let dir = tempfile::tempdir().expect("there is a temporary directory");
+        let (disk, fsync) = (SimDisk::new(1), Fsync::No);
+        let plant = Plant { disk, dir: dir.path(), memory: &memory, cores: 1, shards, fsync };
+        let machine = plant.start(10_000_000).expect("the disk works");
+        let mut node = Node { machine, random: StdRng::seed_from_u64(1) };
+        node.machine.set_replica(true);
+        for keys in [12, 2 * ARGS_PER_TURN_MAX] {
+            let names = (0..keys).map(|key| key.to_string().into_bytes());
+            let words: Vec<_> = [b"EXISTS".to_vec()].into_iter().chain(names).collect();
+            node.machine.set_incomplete(Incomplete::Node);
+            assert_eq!(node.ask(words.clone(), None), ClientError::INCOMPLETE.into());
+            node.machine.set_incomplete(Incomplete::Nothing);
+            assert_eq!(node.ask(words, None), Reply::Int(0));
+        }
+    }
 }
 
 /// Otherwise it would be in the log, and no start could replay it.

@@ -1,10 +1,10 @@
 //! What the verdict on a command's slots depends on, besides the command and the slot map.
 
 use super::spread;
-use crate::admission::INCOMPLETE;
 use crate::request::node::Node;
 use crate::request::non_atomic::{NOT_ATOMIC, has_different_replicas, named_slots};
 use crate::request::session::Session;
+use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::copies::SlotCopies;
@@ -135,7 +135,7 @@ impl Judge {
         let lacks_copies = self.access.lacks_copies && !(self.takes_deletions && adds_no_data(spec));
         match verdict(SlotAccess { lacks_copies, ..self.access }) {
             Verdict::Serve if self.reads_incomplete(map, table, spec, args) => match self.access.elsewhere {
-                Elsewhere::Refuse => Verdict::Refuse(INCOMPLETE),
+                Elsewhere::Refuse => Verdict::Refuse(ClientError::INCOMPLETE),
                 // The primary answers instead.
                 _ => verdict(SlotAccess { readonly: false, ..self.access }),
             },
