@@ -555,6 +555,7 @@ impl Service {
         }
         for node in 0..if self.case.setup == Setup::Cluster { self.nodes.len() } else { 1 } {
             recovers("the nodes take writes", || {
+                self.overrule_refusals();
                 let replies = call(&route, node, &commands)?;
                 match (route.waits_for, replies.last().and_then(Value::int)) {
                     (Some(wanted), Some(count)) if count < wanted as i64 => {
@@ -563,6 +564,22 @@ impl Service {
                     _ => Ok(()),
                 }
             });
+        }
+    }
+
+    /// A replica that was promoted early in a case may never have had most of the slots. Then the other nodes refuse it,
+    /// unless a command has named it since their start, and the operator decides. Without a promotion none may refuse.
+    fn overrule_refusals(&self) {
+        if self.case.setup != Setup::Replicas || self.primary == self.troubles.first_primary {
+            return;
+        }
+        let command = format!("REPLICAOF 127.0.0.1 {} force", self.nodes[self.primary].port());
+        for node in &self.nodes {
+            let info = ask(node.address(), "INFO replication").map(|info| info.said());
+            if info.is_ok_and(|info| info.contains("last_error:the primary never had the data that is here"))
+            {
+                drop(ask(node.address(), &command));
+            }
         }
     }
 
