@@ -5,6 +5,7 @@
 
 use super::failure::{Failure, Kind, root_cause};
 use super::trust;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{TryFutureExt, stream};
@@ -12,6 +13,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::RANGE;
 use hyper::{Method, StatusCode};
+use md5::{Digest, Md5};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService, ReqwestConnector,
@@ -120,7 +122,13 @@ impl Http {
         let is_range = head.headers.contains_key(RANGE);
         let mut request = reqwest::Request::new(head.method, url);
         *request.headers_mut() = head.headers;
-        let response = self.send(request, body.to_bytes()).await?;
+        let body = body.to_bytes();
+        if request.method() == Method::PUT {
+            // A bucket with Object Lock refuses uploads without a checksum, and this is the one that every store knows.
+            let digest = BASE64_STANDARD.encode(Md5::digest(&body));
+            request.headers_mut().insert("content-md5", digest.parse().expect("Base64 is plain text"));
+        }
+        let response = self.send(request, body).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         let is_long = response.content_length().is_some_and(|bytes| bytes > ERROR_BYTES_MAX);
         let body = if is_object && status.is_success() && is_long {
