@@ -3,6 +3,7 @@
 mod archive;
 mod certificates;
 mod changes;
+mod clusters;
 mod damaged;
 mod faults;
 mod healing;

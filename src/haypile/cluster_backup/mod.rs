@@ -37,6 +37,7 @@ mod manifest;
 mod merge;
 pub mod moment;
 mod nodes;
+mod read_ahead;
 mod records;
 pub mod repository;
 pub mod restore;

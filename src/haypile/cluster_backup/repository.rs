@@ -3,6 +3,7 @@
 
 use super::blocks;
 use super::manifest::{Extent, Manifest, PIECE_BYTES, Piece};
+use super::read_ahead::ReadAhead;
 use bytes::{Bytes, BytesMut};
 use haypile_base::limits::cluster_backup::CHUNK_BYTES;
 use haypile_cluster::backups::{Kind, Settings};
@@ -12,6 +13,7 @@ use haypile_replication::archive::location::{Location, Retrying, is_remote};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::runtime::{Builder, Runtime};
@@ -58,6 +60,7 @@ pub struct Repository {
     location: Location,
     runtime: Runtime,
     stored_bytes: AtomicU64,
+    read_ahead: ReadAhead,
 }
 
 impl Display for Repository {
@@ -85,7 +88,12 @@ impl Repository {
                     stuck(why);
                 }
             });
-        Ok(Repository { location, runtime, stored_bytes: AtomicU64::new(0) })
+        Ok(Repository {
+            location,
+            runtime,
+            stored_bytes: AtomicU64::new(0),
+            read_ahead: ReadAhead::default(),
+        })
     }
 
     /// Opens it for reading. None if no cluster has written there.
@@ -223,6 +231,14 @@ impl Repository {
         Writer { repository: self, run, items: Vec::new(), blocks: BytesMut::new(), from: 0, end: 0 }
     }
 
+    fn read(&self, piece: Piece, range: Range<u64>) -> Result<Bytes, String> {
+        let name = piece_name(piece);
+        let fetch =
+            |limit| self.runtime.block_on(self.location.get_range_within(&name, range.clone(), limit));
+        // A directory is read anew each time, so that files which have decayed are noticed.
+        if self.is_bucket() { self.read_ahead.read(piece, range.clone(), fetch) } else { fetch(range.end) }
+    }
+
     pub(super) fn blocks(&self, extent: Extent) -> Blocks<'_> {
         Blocks { repository: self, left: extent, fetched: BytesMut::new() }
     }
@@ -291,7 +307,7 @@ impl Writer<'_> {
     fn store_piece(&mut self) -> Result<(), String> {
         let name = piece_name((self.run, (self.end - self.blocks.len() as u64) / PIECE_BYTES));
         let piece = self.blocks.split_to(self.blocks.len().min(PIECE_BYTES as usize));
-        let Repository { location, runtime, stored_bytes } = self.repository;
+        let Repository { location, runtime, stored_bytes, .. } = self.repository;
         stored_bytes.fetch_add(piece.len() as u64, Relaxed);
         runtime.block_on(location.put(&name, piece))
     }
@@ -331,9 +347,7 @@ impl Blocks<'_> {
             let Some((piece, end)) = self.left.pieces().next() else {
                 return if self.fetched.is_empty() { Ok(None) } else { Err(damaged("a block is cut off")) };
             };
-            let range = self.left.from % PIECE_BYTES..end;
-            let part =
-                repository.runtime.block_on(repository.location.get_range(&piece_name(piece), range))?;
+            let part = repository.read(piece, self.left.from % PIECE_BYTES..end)?;
             self.fetched.extend_from_slice(&part);
             self.left.from += part.len() as u64;
             self.left.bytes -= part.len() as u64;

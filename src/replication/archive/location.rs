@@ -190,15 +190,27 @@ impl Location {
 
     /// These bytes of an object, all of which must be there.
     pub async fn get_range(&self, name: &str, range: std::ops::Range<u64>) -> Result<Bytes, String> {
+        self.get_range_within(name, range.clone(), range.end).await
+    }
+
+    /// Internal: as `get_range`, and further bytes up to `limit`, as far as the object has them.
+    #[doc(hidden)]
+    pub async fn get_range_within(
+        &self,
+        name: &str,
+        range: std::ops::Range<u64>,
+        limit: u64,
+    ) -> Result<Bytes, String> {
         let (key, (from, to)) = (self.name(name), (range.start as usize, range.end as usize));
-        let get = || self.store.get_range(&key, range.clone()).map_err(|error| self.failure(error));
+        let get = || self.store.get_range(&key, range.start..limit).map_err(|error| self.failure(error));
         let part = match self.retry(name, get).await {
             Err(failure) if failure.kind == Kind::Unsupported => {
-                self.get(name).await?.filter(|all| all.len() >= to).map(|all| all.slice(from..to))
+                let all = self.get(name).await?.filter(|all| all.len() >= to);
+                all.map(|all| Bytes::copy_from_slice(&all[from..all.len().min(limit as usize)]))
             }
             part => Some(part.map_err(self.at(name))?),
         };
-        part.filter(|part| part.len() == to - from).ok_or_else(|| format!("{self}/{name} is too short"))
+        part.filter(|part| part.len() >= to - from).ok_or_else(|| format!("{self}/{name} is too short"))
     }
 
     /// Writes an object into a file, which is on disk then.

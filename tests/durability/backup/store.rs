@@ -1,6 +1,8 @@
 //! An S3-compatible store in memory with one bucket, which fails as a test tells it to. It checks no signatures, and
-//! as an STS it gives everybody a role.
+//! as an STS it gives everybody a role. It demands a checksum with each upload, as a bucket with Object Lock does.
 
+use openssl::base64::encode_block;
+use openssl::hash::{MessageDigest, hash};
 use openssl::ssl::{SslAcceptor, SslFiletype, SslMethod};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -247,6 +249,10 @@ fn error(status: u16, code: &str) -> Answer {
     )
 }
 
+fn md5(body: &[u8]) -> String {
+    encode_block(&hash(MessageDigest::md5(), body).expect("OpenSSL works"))
+}
+
 fn e_tag(written: SystemTime) -> String {
     format!("ETag: \"{}\"\r\n", humantime::format_rfc3339_nanos(written))
 }
@@ -262,6 +268,7 @@ impl Content {
                 xml(200, "AssumeRoleWithWebIdentityResponse", role)
             }
             _ if request.bucket != "bucket" => error(404, "NoSuchBucket"),
+            "PUT" if request.headers.get("content-md5") != Some(&md5(&body)) => error(400, "InvalidRequest"),
             _ if request.has("uploadId") => self.of_upload(request, body),
             "GET" if request.has("uploads") => {
                 let all =
@@ -304,10 +311,11 @@ impl Content {
     fn get(&self, request: &Request) -> Answer {
         let Some((bytes, written)) = self.objects.get(&request.key) else { return error(404, "NoSuchKey") };
         let Some(range) = request.headers.get("range") else { return (200, e_tag(*written), bytes.to_vec()) };
-        let from = range.trim_start_matches("bytes=").split('-').next().and_then(|from| from.parse().ok());
-        let (from, size): (usize, _) = (from.expect("it has a beginning"), bytes.len());
-        let range = format!("Content-Range: bytes {from}-{}/{size}\r\n", size - 1);
-        (206, e_tag(*written) + &range, bytes[from..].to_vec())
+        let (from, last) = range.trim_start_matches("bytes=").split_once('-').expect("it is a range");
+        let (from, size): (usize, _) = (from.parse().expect("it has a beginning"), bytes.len());
+        let last = last.parse().unwrap_or(usize::MAX).min(size - 1);
+        let range = format!("Content-Range: bytes {from}-{last}/{size}\r\n");
+        (206, e_tag(*written) + &range, bytes[from..=last].to_vec())
     }
 
     fn list(&self, request: &Request) -> Answer {
