@@ -6,6 +6,7 @@ mod codis;
 mod codis_faults;
 mod from_redis;
 mod kept_connections;
+mod managed_redis;
 mod moved_slots;
 mod program;
 mod redis_cluster;

@@ -1,4 +1,4 @@
-//! A running `haypile cluster import` or `haypile cluster export`.
+//! A running import or export.
 
 use haypile_tests::harness::haypile_binary;
 use haypile_tests::nodes::eventually;
@@ -15,10 +15,14 @@ pub struct Program {
 
 impl Program {
     pub fn start(verb: &str, url: &str, arguments: &[&str]) -> Program {
+        Program::run(&[&["cluster", verb, url], arguments].concat())
+    }
+
+    pub fn run(arguments: &[&str]) -> Program {
         let log = NamedTempFile::new().expect("a file");
         let out = log.reopen().expect("it exists");
         let mut command = Command::new(haypile_binary());
-        command.args(["cluster", verb, url]).args(arguments).stdin(Stdio::piped());
+        command.args(arguments).stdin(Stdio::piped());
         command.stderr(out.try_clone().expect("a file can be shared")).stdout(out);
         Program { child: command.spawn().expect("it runs"), log }
     }

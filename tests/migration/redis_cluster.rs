@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 /// imports that slot.
 const NOT_IN_VALKEY: &[&str] = &["XNACK", "XCFGSET", "MSETEX"];
 
-fn single_node() -> Cluster {
+pub fn single_node() -> Cluster {
     Cluster::start(1, &Options::shards(2).with(&["--cluster-copies", "1"]))
 }
 
-fn fill(server: &Server, tag: &str, without: &[&str]) {
+pub fn fill(server: &Server, tag: &str, without: &[&str]) {
     let lines = today::values(40, 600).into_iter().chain(large_values());
     let lines = lines.filter(|line| !without.iter().any(|name| line.starts_with(name)));
     let _some_unknown = server.client().must_all(&lines.map(|line| tagged(tag, &line)).collect::<Vec<_>>());
@@ -41,7 +41,7 @@ fn must(server: &Server, line: &str) {
     assert_eq!(patiently(server, &words(line)).error_text(), "", "{line}");
 }
 
-fn until(server: &Server, line: &str, reply: i64) {
+pub fn until(server: &Server, line: &str, reply: i64) {
     eventually(line, || server.client().ask(line).int() == Some(reply));
 }
 
@@ -52,7 +52,7 @@ fn contents(servers: &[&Server], dbs: &[u32]) -> BTreeMap<String, Vec<String>> {
 
 /// Waits until both sides have the same keys, values and expiry times. Returns the number of keys.
 #[track_caller]
-fn become_equal(redis: &[&Server], node: &Server, dbs: &[u32]) -> usize {
+pub fn become_equal(redis: &[&Server], node: &Server, dbs: &[u32]) -> usize {
     let limit = Instant::now() + Duration::from_secs(40);
     loop {
         let (theirs, ours) = (contents(redis, dbs), contents(&[node], dbs));
@@ -63,12 +63,12 @@ fn become_equal(redis: &[&Server], node: &Server, dbs: &[u32]) -> usize {
     }
 }
 
-fn masters(redis: &RedisNodes) -> Vec<&Server> {
+pub fn masters(redis: &RedisNodes) -> Vec<&Server> {
     redis.masters.iter().map(|node| &redis.nodes[*node]).collect()
 }
 
 /// Waits until no comparison is due or running.
-fn follows(program: &mut Program) {
+pub fn follows(program: &mut Program) {
     program.says("new writes follow");
     eventually("it has caught up", || {
         let text = program.text();
@@ -78,12 +78,12 @@ fn follows(program: &mut Program) {
 }
 
 #[track_caller]
-fn fails(mut program: Program, why: &str) {
+pub fn fails(mut program: Program, why: &str) {
     program.says(why);
     assert!(!program.child.wait().expect("it is our child").success());
 }
 
-fn finish(mut program: Program) {
+pub fn finish(mut program: Program) {
     program.types("finish");
     eprintln!("{}", program.succeeds());
 }
@@ -252,6 +252,21 @@ fn an_import_replays_writes_of_large_values_and_names_what_it_cannot_copy() {
     client.must(&push);
     until(node, "LLEN {b}large:list", 302);
     assert_eq!(client.ask("WAIT 1 1200").int(), Some(0), "the import is no replica to rely on");
+}
+
+#[test]
+fn replace_empties_other_tables_only_at_the_start() {
+    let Some(options) = Options::redis_8() else { return };
+    let (redis, cluster) = (RedisNodes::start(options, 0), single_node());
+    let in_table =
+        |line: &str| cluster.nodes[0].client().must_all(&[args!["SELECT", "1"], words(line)]).remove(1);
+    eventually("the table is added", || in_table("SET old 1") == Value::ok());
+    redis.must(0, "SET b 1");
+    let mut import = Program::start("import", &cluster.url, &["--from", &redis.address(0), "--replace"]);
+    follows(&mut import);
+    assert_eq!(in_table("SET new 1"), Value::ok());
+    finish(import);
+    assert_eq!(in_table("KEYS *").items(), [Value::bulk("new")]);
 }
 
 #[test]

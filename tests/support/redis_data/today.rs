@@ -239,7 +239,14 @@ fn describe_value(client: &mut Client, key: &[u8], kind: &str, detail: Detail) -
             let flat = client.must(&args!["HGETALL", key]);
             let mut ask = args!["HPEXPIRETIME", key, "FIELDS", (flat.items().len() / 2).to_string()];
             ask.extend(flat.items().iter().step_by(2).map(|field| field.bytes().expect("a field").to_vec()));
-            let (times, flat) = (all(client.must(&ask)), all(flat));
+            let times = match client.must(&ask) {
+                // Fields cannot expire in this Redis.
+                unknown if unknown.error_text().starts_with("ERR unknown command") => {
+                    vec!["-1".to_owned(); flat.items().len() / 2]
+                }
+                times => all(times),
+            };
+            let flat = all(flat);
             assert_eq!(times.len(), flat.len() / 2, "{}", key.escape_ascii());
             sorted(
                 flat.chunks(2).zip(times).map(|(pair, at)| format!("{}={}@{at}", pair[0], pair[1])).collect(),

@@ -1,6 +1,7 @@
-//! `haypile import`: loads the files of a Redis or a Pika into a node.
+//! `haypile import`: loads the files of a Redis or a Pika into a node. With `--from`, it runs `mirror` instead.
 
 use super::counts::Counts;
+use super::mirror::{self, Choices};
 use super::pika_sync::{PikaOptions, PikaSync, SAFE_AFTER};
 use super::source::files::reader::FileReader;
 use super::source::files::{aof, rdb};
@@ -24,14 +25,17 @@ use std::thread::sleep;
 
 /// Loads keys into a server from an RDB file, an append-only file, the directory in which Redis and Valkey keep several
 /// of these, or the dump of a Pika 3 or 4. Existing keys of the same name are replaced, and others stay. Only an
-/// append-only file needs a server without keys.
+/// append-only file needs a server without keys. With --from, it moves the keys of a running Redis instead.
 #[derive(Parser)]
 #[command(bin_name = "haypile import", disable_help_flag = true)]
 pub struct Options {
     /// The file or directory.
-    file: PathBuf,
+    #[arg(required_unless_present = "from")]
+    file: Option<PathBuf>,
     #[command(flatten)]
     to: NodeOptions,
+    #[command(flatten)]
+    redis: RedisOptions,
     /// Skip and list what haypile does not support: arrays, values and data of modules, and the writes of a followed
     /// Pika that are refused. Without this option, they are an error.
     #[arg(long)]
@@ -49,11 +53,35 @@ pub struct Options {
     help: Option<bool>,
 }
 
+#[derive(clap::Args)]
+struct RedisOptions {
+    /// A running Redis or Valkey, or any node of a cluster of them: HOST:PORT, or a URL with rediss:// for TLS. Its keys
+    /// are copied with SCAN and DUMP, and its keyspace events are followed until the word `finish` on standard input.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "follow", "first_type"])]
+    from: Option<String>,
+    /// Its password. Other users can see arguments, so prefer the environment variable.
+    #[arg(long, env = "SOURCE_PASSWORD", hide_env_values = true)]
+    source_password: Option<String>,
+    /// With --from: delete the server's keys. Without this option, a server that has keys is refused.
+    #[arg(long, requires = "from", conflicts_with = "file")]
+    replace: bool,
+}
+
+impl RedisOptions {
+    fn import(self, to: NodeOptions, skip_unsupported: bool) -> Result<ExitCode, String> {
+        let from = self.from.expect("it is required without a file");
+        let source = to.access().elsewhere(&from, self.source_password)?;
+        let choices = Choices { replace: self.replace, finish: false, skip_unsupported };
+        to.with(move |node| mirror::into_node(source, node, choices))
+    }
+}
+
 /// Runs `haypile import` with these arguments.
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let Options { file, to, skip_unsupported, skip_modules, first_type, pika, .. } =
+    let Options { file, to, redis, skip_unsupported, skip_modules, first_type, pika, .. } =
         Options::parse_from(args);
     let skips = skip_unsupported || skip_modules;
+    let Some(file) = file else { return redis.import(to, skips).unwrap_or_else(failed) };
     let reads_alone = to.is_running();
     let done = to.with(move |address| {
         let say = |counts| println!("{}: {counts}", file.display());

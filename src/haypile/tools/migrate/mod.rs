@@ -11,7 +11,7 @@
 //! | `pika_sync` | replicates a running Pika into a node or a cluster |
 //! | `compare`, `libraries` | whether a key is the same on both sides; the functions of a server |
 //! | `claimed` | the databases of a target that a migration may change |
-//! | `mirror` | keeps a cluster equal to a Redis Cluster, or a Redis equal to a cluster |
+//! | `mirror` | keeps a cluster or a node equal to a Redis Cluster or a Redis without PSYNC, or a Redis equal to a cluster |
 //! | `import`, `export`, `cluster_import`, `cluster_export` | the commands |
 //!
 //! Each source resumes in its own way. Files are loaded again from their start. A Pika resends its binlog from the

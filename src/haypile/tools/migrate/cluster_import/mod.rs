@@ -1,6 +1,6 @@
 //! `haypile cluster import`: moves a running service into a cluster, while its clients keep using the old servers. The walk
 //! "A service that moves into a cluster" in `migrate` explains how. With `--pika`, it runs `pika_sync` instead, and for a
-//! Redis Cluster `mirror`.
+//! Redis Cluster, or a Redis that forbids PSYNC, `mirror`.
 //!
 //! It is a client of both sides, and never writes to the old one. It must not know how a node runs commands, nor how a
 //! cluster chooses its primaries.
@@ -86,6 +86,9 @@ pub struct Options {
     /// Finish as soon as the cluster has caught up, instead of waiting for the word `finish` on standard input.
     #[arg(long)]
     finish: bool,
+    /// Use SCAN, DUMP and keyspace events even if the source allows PSYNC, so that it does not have to fork.
+    #[arg(long, conflicts_with_all = ["codis", "pika"])]
+    without_psync: bool,
     #[command(flatten)]
     of: ClusterArgs,
 }
@@ -118,12 +121,18 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         sync_into_cluster(&sync, dump, options.first_type, &view)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if let [address] = &options.from[..] {
+    for address in &options.from {
         let server = options.of.access.elsewhere(address, options.source_password.clone())?;
         let info = RedisSource::new(server.clone()).info().map_err(|why| format!("{server}: {why}"))?;
-        if info.is_redis_cluster() {
+        // `begin` refuses the others with a better message.
+        let is_redis = ["haypile_version", "pika_version"].iter().all(|name| info.field(name).is_empty());
+        let by_events = is_redis && (options.without_psync || mirror::forbids_psync(&server)?);
+        if options.from.len() == 1 && (by_events || info.is_redis_cluster()) {
             let Options { replace, finish, skip_unsupported, .. } = *options;
-            return mirror::import(server, &options.of, Choices { replace, finish, skip_unsupported });
+            let choices = Choices { replace, finish, skip_unsupported };
+            return mirror::into_cluster(server, by_events, &options.of, choices);
+        } else if by_events {
+            return Err(format!("{server} is followed without PSYNC, and then it must be the only source"));
         }
     }
     let Begun { view, nodes, sources, marker, keys, claimed } = begin::begin(options)?;

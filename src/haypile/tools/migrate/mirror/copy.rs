@@ -19,7 +19,7 @@ use dial::client::Reply;
 use haypile_base::clock::now_ms;
 use haypile_commands::types::dump::{foreign, kind};
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 /// How many keys are read at once. Fewer are while their values are large.
@@ -32,6 +32,8 @@ const LARGE_BYTES: usize = 16 << 10;
 const LARGE_MAX: usize = 500_000;
 /// How fast one large value is read again and again, which keeps its server busy.
 const LARGE_BYTES_PER_MS: usize = 2_000;
+/// So many keys that have differed are remembered until an event names them.
+const UNNAMED_MAX: usize = 100_000;
 /// The wait grows with the time for which copying has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
@@ -58,6 +60,8 @@ pub struct Copier {
     pub differing: Option<DbKey>,
     /// How many have differed, without being pending.
     pub differences: u64,
+    /// Those of them that no keyspace event has named since. None are removed once it is full.
+    pub unnamed: HashSet<DbKey>,
     failing_since: Instant,
     marker: DbKey,
     pub claimed: Claimed,
@@ -83,6 +87,7 @@ impl Copier {
             failure: None,
             differing: None,
             differences: 0,
+            unnamed: HashSet::new(),
             failing_since: Instant::now(),
             marker,
             claimed,
@@ -102,8 +107,9 @@ impl Copier {
     pub fn take(&mut self, from: &Address, writes: Vec<Write>) -> Result<Option<String>, String> {
         let (mut steps, mut disruption) = (Vec::new(), None);
         for write in writes {
+            let writes = if let Write::Keys(keys) = &write { Some(keys.writes) } else { None };
             let (effects, done_at) = self.effects(write)?;
-            self.changes += effects.len() as u64;
+            self.changes += writes.unwrap_or(effects.len() as u64);
             for effect in effects {
                 match effect {
                     Effect::Step(step) => {
@@ -134,6 +140,12 @@ impl Copier {
     fn effects(&mut self, write: Write) -> Result<(Vec<Effect>, u64), String> {
         let (name, bytes, db, done_at) = match write {
             Write::Command { name, bytes, db, done_at } => (name, bytes, db, done_at),
+            Write::Keys(keys) => {
+                if self.unnamed.len() < UNNAMED_MAX {
+                    keys.names.iter().for_each(|name| _ = self.unnamed.remove(name));
+                }
+                return Ok((keys.names.into_iter().map(Effect::Changed).collect(), u64::MAX));
+            }
             Write::Record(body) => {
                 let is_large =
                     |name: &DbKey| self.large.get(name).is_some_and(|large| large.read_at.is_some());
@@ -241,6 +253,9 @@ impl Copier {
         if !self.pending.has(name) {
             self.differences += 1;
             self.differing = Some(name.clone());
+            if self.unnamed.len() < UNNAMED_MAX {
+                self.unnamed.insert(name.clone());
+            }
         }
     }
 

@@ -1,8 +1,9 @@
 //! The main loop: watches both sides for disruptions, takes the writes of the links, and compares all keys when that is
 //! due. Each step does a little of everything.
 
+use super::activity::Activity;
 use super::copy::Copier;
-use super::feed::Feed;
+use super::feed::{Feed, Protocol};
 use super::marker::Marker;
 use super::side::Role;
 use super::side::primary::{Address, is_permanent};
@@ -19,6 +20,8 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_millis(10);
 const REPORT_EVERY: Duration = Duration::from_secs(30);
+/// After so many looks that have found writes and no event, the operator is warned. A save looks like a write.
+const SILENT_LOOKS_MAX: usize = 5;
 /// How many comparisons in a row the commands of clients may spoil.
 const SPOILED_MAX: usize = 5;
 
@@ -44,6 +47,8 @@ pub struct Follower {
     feeds: Vec<Feed>,
     /// Of the source's and the target's topology.
     versions: [String; 2],
+    /// Of a source that is followed by its events, and how often it has changed before the first event.
+    activity: Option<(Activity, usize)>,
     looked: Option<Instant>,
     /// Why the target may be incomplete, as of the last look.
     obstacle: Option<String>,
@@ -72,6 +77,7 @@ impl Follower {
             marker,
             feeds: Vec::new(),
             versions: Default::default(),
+            activity: None,
             looked: None,
             obstacle: None,
             disruptions: 0,
@@ -88,6 +94,10 @@ impl Follower {
 
     pub fn disruptions(&self) -> u64 {
         self.disruptions
+    }
+
+    pub fn reads_events(&self) -> bool {
+        self.copier.source.subscriptions().iter().any(|of| of.protocol == Protocol::Events)
     }
 
     /// Works until the target has everything that the source had a moment ago. Returns how long ago. `Ended::Lost` if
@@ -226,6 +236,7 @@ impl Follower {
         }
         (self.compared, self.reported) = (0, Instant::now());
         (self.copier.differences, self.copier.differing) = (0, None);
+        self.copier.unnamed.clear();
     }
 
     /// Compares one page of keys. False if no comparison runs.
@@ -293,6 +304,9 @@ impl Follower {
                 Err(ended) => return Err(ended),
             }
         }
+        if down.is_none() && self.reads_events() {
+            down = self.watch_activity().err();
+        }
         match self.marker.check(&mut *self.copier.target) {
             Err(Ended::Lost(why)) => down = down.or(Some(format!("{}: {why}", self.copier.target.name()))),
             checked => checked?,
@@ -316,6 +330,26 @@ impl Follower {
         self.problems[1].report("copying", &failure.unwrap_or_default());
         self.looked = Some(Instant::now());
         Ok(health)
+    }
+
+    /// Notices writes that raise no event.
+    fn watch_activity(&mut self) -> Result<(), String> {
+        let (now, from) = (Activity::read(&mut *self.copier.source)?, self.copier.source.name());
+        let (before, mut silent_looks) = self.activity.take().unwrap_or_else(|| (now.clone(), 0));
+        if now.emptying != before.emptying {
+            self.disrupt(&format!("databases of {from} have been emptied or swapped"));
+        }
+        if now.writes != before.writes && self.copier.changes == 0 {
+            silent_looks += 1;
+            if silent_looks == SILENT_LOOKS_MAX {
+                println!(
+                    "{from} is written, but publishes no events: set its notify-keyspace-events to KEA. Until then, \
+                     changes are copied only when you type finish"
+                );
+            }
+        }
+        self.activity = Some((now, silent_looks));
+        Ok(())
     }
 
     fn copy_functions(&mut self) -> Result<(), String> {

@@ -96,7 +96,11 @@ impl Marker {
             selected.map_err(|why| format!("{} has keys in database {db}, but {why}", source.name()))?;
             used.push(db);
         }
-        if replaces {
+        // An import empties the others once. If it claimed them, it would later delete what others write there.
+        let mut others = Vec::new();
+        if replaces && self.from.is_some() {
+            others.extend(random_keys(target)?.into_keys().filter(|db| *db != 0 && !used.contains(db)));
+        } else if replaces {
             used.extend(target.databases().into_iter().map(|(_, db)| db));
         } else if let Some((db, key)) =
             random_keys(target)?.into_iter().find(|(db, _)| !claimed_before.has(*db))
@@ -116,10 +120,11 @@ impl Marker {
         };
         let claimed = Claimed::new(used);
         self.value += &claimed.in_marker();
-        match ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? {
-            Reply::Nil => Err(self.overtaken(target)),
-            _ => Ok(claimed),
+        if ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? == Reply::Nil {
+            return Err(self.overtaken(target));
         }
+        others.into_iter().try_for_each(|db| target.primaries()[0].ask(db, &["FLUSHDB"]).map(drop))?;
+        Ok(claimed)
     }
 
     /// `Ended::Failed` if the target has another marker or none.

@@ -1,5 +1,6 @@
 //! Keeps a target equal to a source, while the keys of both may move between servers: a cluster that follows a Redis
-//! Cluster, or a Redis or Redis Cluster that follows a cluster.
+//! Cluster, or a Redis or Redis Cluster that follows a cluster. A cluster or a node also follows a Redis in this way if
+//! that forbids PSYNC. Its keyspace events then stand in for the stream.
 //!
 //! The replication streams of several primaries have no common order, and a key that migrates is deleted in one and
 //! created in another. So a stream only says *which* keys have changed. Their values are read as a client would read them,
@@ -11,25 +12,28 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `feed` | the replication links to the source's primaries |
+//! | `feed` | the replication links or subscriptions to the source's primaries |
 //! | `side` | a cluster or a Redis, as a client sees it |
 //! | `pending` | the keys that have to be copied |
 //! | `marker` | the key that names the running program, and what is refused at the start |
 //! | `copy` | copies and compares keys |
 //! | `follow` | the main loop |
-//! | `cutover` | the switch of the clients |
+//! | `activity` | the writes that a Redis counts |
+//! | `cutover`, `quiet_cutover` | the switch of the clients, with a pause of the source and without |
 //!
 //! # Invariant
 //!
 //! If a comparison has begun while all links were up, and has ended, and there has been no disruption since its
-//! beginning, then each key that differs is pending, or will be named by a link.
+//! beginning, then each key that differs is pending, or will be named by a link. Only keyspace events may miss some.
 
+mod activity;
 mod copy;
 mod cutover;
 mod feed;
 mod follow;
 pub mod marker;
 mod pending;
+mod quiet_cutover;
 mod side;
 
 use super::source::SKIP_OPTION;
@@ -39,10 +43,13 @@ use super::target::by_key::DbKey;
 use crate::tools::operator::typed;
 use copy::Copier;
 use dial::access::Server;
+use dial::client::Failure;
+use feed::Protocol;
 use follow::Follower;
 use haypile_cluster::cli::ClusterArgs;
 use marker::Marker;
 use side::haypile::Haypile;
+use side::node::Node;
 use side::primary::Request;
 use side::redis::Redis;
 use side::{Role, Side};
@@ -54,6 +61,8 @@ use std::time::{Duration, Instant};
 const MEASURE_EVERY: Duration = Duration::from_secs(60);
 const LAG_SHOWN: Duration = Duration::from_secs(5);
 
+const ANSWER_WAIT: Duration = Duration::from_secs(30);
+
 /// The options of the command line.
 #[derive(Clone, Copy)]
 pub struct Choices {
@@ -62,9 +71,49 @@ pub struct Choices {
     pub skip_unsupported: bool,
 }
 
-/// Imports the Redis Cluster of which `server` is a node.
-pub fn import(server: Server, of: &ClusterArgs, choices: Choices) -> Result<ExitCode, String> {
-    let mut source = Redis::open(server.clone(), Role::Source)?;
+/// Whether a Redis refuses to be replicated. A master that knows the option FAILOVER rejects it, and an older one the number
+/// of arguments, so none begins to save.
+pub fn forbids_psync(server: &Server) -> Result<bool, String> {
+    match server.ask_once(ANSWER_WAIT, &["PSYNC", "?", "0", "FAILOVER"]) {
+        Err(Failure::Refused(why)) => {
+            let why = why.to_ascii_lowercase();
+            Ok(["noperm", "unknown command", "not allowed", "not supported", "unsupported", "disabled"]
+                .iter()
+                .any(|words| why.contains(words)))
+        }
+        Err(Failure::Lost(error)) => Err(format!("{server}: {error}")),
+        Ok(_) => Ok(false),
+    }
+}
+
+/// Imports a Redis, or the Redis Cluster of which it is a node, into a cluster.
+pub fn into_cluster(
+    server: Server,
+    by_events: bool,
+    of: &ClusterArgs,
+    choices: Choices,
+) -> Result<ExitCode, String> {
+    import(server, by_events, Box::new(Haypile::open(of, Role::Target)?), choices)
+}
+
+/// As `into_cluster`, into a node, and always by events: where PSYNC is allowed, the node can replicate by itself.
+pub fn into_node(server: Server, node: &Server, choices: Choices) -> Result<ExitCode, String> {
+    import(server, true, Box::new(Node::open(node)?), choices)
+}
+
+fn import(
+    server: Server,
+    by_events: bool,
+    mut target: Box<dyn Side>,
+    choices: Choices,
+) -> Result<ExitCode, String> {
+    let protocol = if by_events { Protocol::Events } else { Protocol::Redis };
+    let mut source = Redis::open(server.clone(), Role::Source, protocol)?;
+    if by_events {
+        println!(
+            "{server} is followed without PSYNC, by its keyspace events: notify-keyspace-events must be KEA there"
+        );
+    }
     let marker = Marker::of_import(&server, source.fingerprint());
     for index in source.search_indexes()? {
         if !choices.skip_unsupported {
@@ -74,12 +123,11 @@ pub fn import(server: Server, of: &ClusterArgs, choices: Choices) -> Result<Exit
         }
         println!("left out: search index {index}");
     }
-    let mut target = Haypile::open(of, Role::Target)?;
-    if choices.replace && !choices.skip_unsupported && !marker::random_keys(&mut target)?.is_empty() {
+    if choices.replace && !choices.skip_unsupported && !marker::random_keys(&mut *target)?.is_empty() {
         println!("checking the types of all keys, before anything is dropped");
         check_types(&mut source).map_err(|why| format!("{why}. Nothing was dropped"))?;
     }
-    run(Box::new(source), Box::new(target), marker, choices)
+    run(Box::new(source), target, marker, choices)
 }
 
 /// Fails at a key that would end the import.
@@ -113,7 +161,8 @@ fn check_types(source: &mut dyn Side) -> Result<(), String> {
 
 /// Exports to `server`, or to the Redis Cluster of which it is a node.
 pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<ExitCode, String> {
-    let (source, target) = (Haypile::open(of, Role::Source)?, Redis::open(server, Role::Target)?);
+    let (source, target) =
+        (Haypile::open(of, Role::Source)?, Redis::open(server, Role::Target, Protocol::Redis)?);
     run(Box::new(source), Box::new(target), Marker::of_export(), choices)
 }
 
@@ -139,6 +188,14 @@ fn run(
 /// Returns when the clients can switch.
 fn follow(follower: &mut Follower, finishes: bool) -> Result<(), Ended> {
     let (typed, mut announced, to) = (typed(), None, follower.copier.target.name());
+    // Only the operator knows whether the clients have stopped, or merely have nothing to write for a moment.
+    let (reads_events, mut verified) = (follower.reads_events(), None);
+    let finishes = finishes && !reads_events;
+    let hint = match (finishes, reads_events) {
+        (true, _) => "",
+        (false, false) => ". Type finish to move the service there",
+        (false, true) => ". To move the service there, stop the clients that write, and type finish",
+    };
     loop {
         let lag = match follower.settle() {
             Err(Ended::Lost(why)) if !finishes => {
@@ -148,14 +205,17 @@ fn follow(follower: &mut Follower, finishes: bool) -> Result<(), Ended> {
             settled => settled?,
         };
         if announced.replace(follower.disruptions()) != Some(follower.disruptions()) {
-            let hint = if finishes { "" } else { ". Type finish to move the service there" };
             println!("everything is in {to}, and new writes follow{hint}");
         }
         if lag > LAG_SHOWN {
             println!("{to} is up to {} seconds behind", lag.as_secs());
         }
         if finishes || typed.swap(false, Ordering::Relaxed) {
-            match cutover::finish(follower) {
+            let done = match reads_events {
+                true => quiet_cutover::finish(follower, &mut verified),
+                false => cutover::finish(follower),
+            };
+            match done {
                 Err(Ended::Lost(why)) if !finishes => {
                     println!(
                         "not finished: {why}\nNothing has changed for clients. Type finish to try again"

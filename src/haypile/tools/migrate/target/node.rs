@@ -29,6 +29,10 @@ impl NodeOptions {
         self.data_dir.is_none()
     }
 
+    pub fn access(&self) -> &dial::access::Access {
+        self.server.access()
+    }
+
     /// Fails for a directory without data, in which a node would create an empty data set.
     pub fn existing(self) -> Result<NodeOptions, String> {
         if let Some(dir) = &self.data_dir {

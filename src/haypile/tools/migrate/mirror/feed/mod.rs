@@ -1,15 +1,18 @@
-//! The replication links to the source's primaries, each with a thread of its own. A link carries the writes from its
+//! The replication links or subscriptions to the source's primaries, each with a thread of its own. A link carries the writes from its
 //! beginning on, and no snapshot. One that is lost is not resumed, but replaced.
 
 mod capture;
+mod events;
 pub mod record;
 mod redis;
 
 use crate::tools::migrate::source::redis::client::RedisSource;
 use bytes::Bytes;
 use dial::access::Server;
+use events::NamedKeys;
 use haypile_base::slot::set::TableSlots;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +24,8 @@ const CONNECT_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq)]
 pub enum Protocol {
     Redis,
+    /// The keyspace events of a Redis. They miss some writes: see `quiet_cutover`.
+    Events,
     /// haypile's change capture, for these slots.
     Capture(TableSlots),
 }
@@ -33,13 +38,20 @@ pub struct Subscription {
 
 pub enum Write {
     /// A command of a Redis, with the offset from which on its data includes it.
-    Command { name: String, bytes: Vec<u8>, db: u32, done_at: u64 },
+    Command {
+        name: String,
+        bytes: Vec<u8>,
+        db: u32,
+        done_at: u64,
+    },
     /// The body of a record of haypile's log.
     Record(Bytes),
+    Keys(NamedKeys),
 }
 
-/// The offset of a Redis, or the LSN of each shard of a node.
+/// The offset of a Redis, the LSN of each shard of a node, or the number of marks of a subscription.
 type Position = Vec<u64>;
+type Batch = Result<(Vec<Write>, Position), String>;
 /// Passes on writes, and the position behind them. False if the link is not needed any more.
 type Pass<'p> = &'p dyn Fn(Vec<Write>, Position) -> bool;
 
@@ -52,10 +64,12 @@ enum State {
 pub struct Feed {
     subscription: Subscription,
     pub address: Arc<str>,
-    batches: Receiver<Result<(Vec<Write>, Position), String>>,
+    batches: Receiver<Batch>,
     state: State,
     opened: Instant,
     mark: Position,
+    /// How often a subscription was marked.
+    marks: Arc<AtomicU64>,
 }
 
 impl Feed {
@@ -64,10 +78,13 @@ impl Feed {
         let (sender, batches) = sync_channel(BATCHES_MAX);
         let Subscription { server, protocol } = subscription.clone();
         let address = server.to_string().into();
+        let marks = Arc::<AtomicU64>::default();
+        let watched = marks.clone();
         thread::spawn(move || {
             let pass = |writes, position| sender.send(Ok((writes, position))).is_ok();
             let ended = match protocol {
                 Protocol::Redis => redis::follow(&server, &pass),
+                Protocol::Events => events::follow(&server, &watched, &sender),
                 Protocol::Capture(slots) => capture::follow(&server, slots, &pass),
             };
             if let Err(why) = ended {
@@ -82,6 +99,7 @@ impl Feed {
             state: State::Connecting,
             opened: Instant::now(),
             mark: Vec::new(),
+            marks,
         }
     }
 
@@ -127,6 +145,7 @@ impl Feed {
             Protocol::Redis => {
                 RedisSource::new(server).offset().map(|offset| vec![offset]).map_err(|why| why.to_string())
             }
+            Protocol::Events => Ok(vec![self.marks.fetch_add(1, Ordering::Relaxed) + 1]),
             Protocol::Capture(slots) => capture::position(&server, slots),
         };
         self.mark = mark.map_err(|why| format!("{}: {why}", self.address))?;

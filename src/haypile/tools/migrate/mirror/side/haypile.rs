@@ -134,26 +134,37 @@ impl Side for Haypile {
         let routed: Vec<_> = owners.iter().copied().zip(requests).collect();
         let replies = primary::send(&mut self.primaries, &routed);
         let answer = |(replies, owner): (Replies, Option<usize>)| {
-            let owner = owner.ok_or(NO_DATABASE)?;
-            let replies = replies?.into_iter().map(Reply::into_result).collect::<Result<_, _>>()?;
-            Ok(Answer { replies, from: self.primaries[owner].address.clone(), offset: 0 })
+            answer(replies, &self.primaries[owner.ok_or(NO_DATABASE)?])
         };
         replies.into_iter().zip(owners).map(answer).collect()
     }
 
     fn store(&mut self, values: &[(&DbKey, &KeyValue)], skips: bool) -> Result<Failures, String> {
-        let mut steps = Vec::new();
-        for (name, value) in values {
-            full_value::replace(name, value, skips, |step| steps.push(step))?;
-        }
-        let failures = self.router.run(&steps).into_iter().map(|(name, failure)| match failure {
-            StepFailure::Doubt(why) => (name, why),
-            StepFailure::Taken => (name, "it exists already".to_owned()),
-        });
-        Ok(failures.collect())
+        store(&mut self.router, values, skips)
     }
 
     fn replay(&mut self, steps: &[Step]) -> Vec<DbKey> {
         self.router.run(steps).into_iter().map(|(name, _)| name).collect()
     }
+}
+
+pub(super) fn answer(replies: Replies, from: &Primary) -> Result<Answer, String> {
+    let replies = replies?.into_iter().map(Reply::into_result).collect::<Result<_, _>>()?;
+    Ok(Answer { replies, from: from.address.clone(), offset: 0 })
+}
+
+pub(super) fn store(
+    router: &mut KeyRouter,
+    values: &[(&DbKey, &KeyValue)],
+    skips: bool,
+) -> Result<Failures, String> {
+    let mut steps = Vec::new();
+    for (name, value) in values {
+        full_value::replace(name, value, skips, |step| steps.push(step))?;
+    }
+    let failures = router.run(&steps).into_iter().map(|(name, failure)| match failure {
+        StepFailure::Doubt(why) => (name, why),
+        StepFailure::Taken => (name, "it exists already".to_owned()),
+    });
+    Ok(failures.collect())
 }

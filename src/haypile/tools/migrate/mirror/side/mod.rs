@@ -1,8 +1,9 @@
-//! The source or the target, as a client sees it: a cluster of haypile, or a Redis that may be a Redis Cluster.
+//! The source or the target, as a client sees it: a cluster or a node of haypile, or a Redis that may be a Redis Cluster.
 
 mod cluster_nodes;
 pub mod haypile;
 mod loss;
+pub mod node;
 pub mod primary;
 pub mod redis;
 

@@ -43,6 +43,8 @@ struct Holder {
 
 pub struct Redis {
     role: Role,
+    /// How a source's writes are followed.
+    protocol: Protocol,
     /// The server that the operator has named.
     named: Server,
     is_cluster: bool,
@@ -60,18 +62,31 @@ pub struct Redis {
 }
 
 impl Redis {
-    pub fn open(named: Server, role: Role) -> Result<Redis, String> {
+    pub fn open(named: Server, role: Role, protocol: Protocol) -> Result<Redis, String> {
         let mut first = Primary::new(named.clone());
         let info = Info::parse(&first.info("default")?);
-        if !info.field("haypile_version").is_empty() || info.version("redis_version") < (6, 2) {
-            return Err(format!("{named} is neither a Redis 6.2 or later nor a Valkey"));
+        // SCAN and keyspace events came with 2.8, and CLIENT PAUSE WRITE with 6.2.
+        let (major, minor) = if protocol == Protocol::Events { (2, 8) } else { (6, 2) };
+        let is_other = ["haypile_version", "pika_version"].iter().any(|name| !info.field(name).is_empty());
+        if is_other || info.version("redis_version") < (major, minor) {
+            return Err(format!("{named} is neither a Redis {major}.{minor} or later nor a Valkey"));
         }
         let is_cluster = info.is_redis_cluster();
         let known = if is_cluster { nodes_at(&mut first)? } else { Vec::new() };
         let (masters, primaries, owners) = (Vec::new(), Vec::new(), vec![None; SLOTS]);
         let (holders, replicated) = (vec![None; SLOTS], BTreeMap::new());
-        let mut redis =
-            Redis { role, named, is_cluster, known, masters, primaries, owners, holders, replicated };
+        let mut redis = Redis {
+            role,
+            protocol,
+            named,
+            is_cluster,
+            known,
+            masters,
+            primaries,
+            owners,
+            holders,
+            replicated,
+        };
         redis.look().map_err(Ended::why)?;
         Ok(redis)
     }
@@ -242,15 +257,25 @@ impl Redis {
         shared
     }
 
+    /// Without a stream no offset is needed, and a key that changes between two commands is named again. Then transactions
+    /// are avoided: a Redis that is out of memory refuses them, and a managed one may refuse ROLE.
+    fn is_bare(&self, route: Route) -> bool {
+        self.protocol == Protocol::Events && matches!(route, Route::Owner)
+    }
+
     /// The request as a transaction, so that all of it is redirected or nothing.
     fn wrapped<'n>(&self, request: &Request<'n>, route: Route) -> Request<'n> {
         let mut all = Request::empty(request.name);
+        if self.is_bare(route) {
+            all.append(&request.commands, request.count);
+            return all;
+        }
         if let Route::Asking(_) = route {
             all.push(&["ASKING"]);
         }
         all.push(&["MULTI"]);
         all.append(&request.commands, request.count);
-        if self.role == Role::Source {
+        if self.role == Role::Source && self.protocol == Protocol::Redis {
             all.push(&["ROLE"]);
         }
         all.push(&["EXEC"]);
@@ -336,8 +361,10 @@ impl Side for Redis {
     }
 
     fn subscriptions(&self) -> Vec<Subscription> {
-        let of =
-            |primary: &Primary| Subscription { server: primary.server.clone(), protocol: Protocol::Redis };
+        let of = |primary: &Primary| Subscription {
+            server: primary.server.clone(),
+            protocol: self.protocol.clone(),
+        };
         self.primaries.iter().map(of).collect()
     }
 
@@ -366,8 +393,12 @@ impl Side for Redis {
             };
             let routed: Vec<_> = left.iter().map(master).zip(&wrapped).collect();
             let replies = primary::send(&mut self.primaries, &routed).into_iter().zip(routed);
-            for ((at, _), (replies, (master, request))) in std::mem::take(&mut left).into_iter().zip(replies)
+            for ((at, route), (mut replies, (master, request))) in
+                std::mem::take(&mut left).into_iter().zip(replies)
             {
+                if self.is_bare(route) {
+                    replies = replies.map(|replies| vec![Reply::Array(replies)]);
+                }
                 answers[at] = self.unwrapped(replies, master, requests[at].count);
                 if let Err(why) = &answers[at] {
                     left.extend(self.redirected(why, request.name).map(|route| (at, route)));
