@@ -264,7 +264,10 @@ impl Machine {
             Route::Table => unreachable!("no command here reads keys it does not name"),
             Route::Several(keys) => {
                 let owned = Call { command, table, shard: ShardId(0), slot: None, args }.to_owned();
+                let is_incomplete = core.owner.context.incomplete().is_node();
                 self.gather(at, op, |id, around| {
+                    // 0 stands for no client, whose reads go on in a full sync.
+                    let id = MultiShardId { conn: if is_incomplete { client + 1 } else { id.conn }, ..id };
                     MultiShardTransaction::command(id, owned, &keys, Protocol::Resp2, around)
                 });
             }
