@@ -126,6 +126,8 @@ pub struct Flusher {
     /// The number of flushes that have begun, and of those that have ended.
     begun: u64,
     ended: u64,
+    /// `begun` at the last repair. Healing leaves out elements that a later memtable has made garbage.
+    begun_at_repair: u64,
     /// Counts the beginnings and the ends of ingestions.
     ingestions: u64,
     /// Numbers the files.
@@ -230,6 +232,9 @@ impl Flusher {
         let other = self.kept_for.filter(|other| *other != work);
         invariant!(!keep || other.is_none(), "the files are kept for {other:?}, so no {work:?} begins");
         self.kept_for = other.or(keep.then_some(work));
+        if work == KeptFor::Repair {
+            self.begun_at_repair = self.begun;
+        }
         !self.is_ingesting()
     }
 
@@ -411,8 +416,8 @@ impl Flusher {
                 let needed = needs_log.then(|| (Repairs::of(&shard.data.store), flush.written));
                 let job = shard.data.store.ingest_job(*files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
-                let checked =
-                    (knobs::are_on() && flush.upto == flush.written).then(|| shard.data.store.files());
+                let is_whole = flush.upto == flush.written && self.begun > self.begun_at_repair;
+                let checked = (knobs::are_on() && is_whole).then(|| shard.data.store.files());
                 (self.stage, self.ingestions) = (Stage::Ingesting(flush), self.ingestions + 1);
                 context.jobs.maintenance(Background::Seal, shard.id, move || {
                     needed.into_iter().for_each(|(store, lsn)| store.note_needed_log(lsn.0));
