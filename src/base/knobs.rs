@@ -71,6 +71,7 @@ named! {
     DropLink ("drop-link", 100..=5_000),
     Preempt ("preempt", 2..=50),
     SegmentNow ("segment-now", 2..=50),
+    UnpreparedBytes ("unprepared-bytes", 1..=20_000),
 }
 
 named! {
@@ -123,6 +124,7 @@ named! {
     DroppedRecordsSaved "dropped-records-saved",
     RewindSent "rewind-sent",
     ReplicaCommitBegun "replica-commit-begun",
+    ValueUnprepared "value-unprepared",
     FullSyncNotYetDurable "full-sync-not-yet-durable",
     ArchivePieceUnderWay "archive-piece-under-way",
     ExpiredKeysFound "expired-keys-found",

@@ -9,6 +9,8 @@ pub mod cluster_backup;
 pub mod compare;
 pub mod distributed;
 pub mod hot_keys;
+#[doc(hidden)]
+pub mod large_values;
 pub mod pacing;
 
 use std::time::Duration;

@@ -25,16 +25,25 @@ struct EntryWithId {
     /// As in its `Vote`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     lossy: bool,
+    /// Its version knows the unprepared elements of large values.
+    #[serde(default)]
+    unprepared: bool,
 }
 
 /// What a node writes about itself below `NODES`.
 pub fn entry_text(entry: Entry, raft_id: Option<u64>, lossy: bool) -> String {
-    to_json(&EntryWithId { entry, raft_id, lossy })
+    to_json(&EntryWithId { entry, raft_id, lossy, unprepared: true })
 }
 
 fn entries_with_ids(found: &All) -> Result<BTreeMap<&str, EntryWithId>, String> {
     let nodes = found.iter().filter_map(|(key, there)| Some((key.strip_prefix(NODES)?, there)));
     nodes.map(|(id, there)| Ok((id, from_json("the entry of a node", &there.value)?))).collect()
+}
+
+/// Internal: whether a node has a version that knows no unprepared elements.
+#[doc(hidden)]
+pub fn any_lacks_unprepared(found: &All) -> Result<bool, String> {
+    Ok(entries_with_ids(found)?.values().any(|node| !node.unprepared))
 }
 
 /// The cluster chooses once it has begun, and has no node of an earlier version.

@@ -28,6 +28,7 @@ mod first_commands;
 mod impaired;
 mod key_search;
 mod kubernetes;
+mod large_values;
 mod layout;
 mod limits;
 mod linearizable;

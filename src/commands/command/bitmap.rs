@@ -285,25 +285,36 @@ fn folded(mut result: Vec<u8>, values: &[Blob], combine: impl Fn(u8, u8) -> u8) 
 fn bitop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let operation = Operation::parse(args.get(1), args.len() - 3)?;
     tx.note_misses(true);
-    let values = tx.map_together(args.iter(3), |tx, name| {
+    let sources = tx.map_together(args.iter(3), |tx, name| {
         let key = tx.key(name);
-        string_row(tx, key)?.map_or(Ok(Blob::EMPTY), |row| string::read(tx, key, &row))
+        Ok((key, string_row(tx, key)?.unwrap_or(Row::string(Blob::EMPTY))))
     })?;
     tx.note_misses(false);
-    let result = operation.of(&values);
+    let len = sources.iter().map(|(_, row)| string::len(row)).max().unwrap_or(0);
+    let result_in = |tx: &mut Tx<'_>, range: Range<u64>| {
+        let values = tx.map_together(&sources, |tx, (key, row)| {
+            let end = range.end.min(string::len(row));
+            if range.start < end {
+                string::read_range(tx, *key, row, range.start..end)
+            } else {
+                Ok(Blob::EMPTY)
+            }
+        })?;
+        Ok(operation.of(&values))
+    };
     let to = tx.key(args.get(2));
     let existed = tx.row(to)?.is_some();
-    if result.is_empty() {
+    if len == 0 {
         if existed {
             tx.delete(to);
             tx.notify(Classes::GENERIC, "del", to);
         }
     } else {
-        let row = Row { form: Form::Raw, ..string::create(tx, to, &result)? };
+        let row = Row { form: Form::Raw, ..string::compute(tx, to, len, result_in)? };
         tx.put(to, row, Some(existed));
         tx.notify(Classes::STRING, "set", to);
     }
-    Ok(Reply::Int(result.len() as i64))
+    Ok(Reply::count(len))
 }
 
 /// The type of a field: `i5` or `u5`.

@@ -7,7 +7,7 @@ use haypile_base::metrics::LookUps;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::transaction_records::is_record;
-use haypile_storage::store::tx::{Effect, OwnChanges, Scope, Sink, Source, Tx, WholeTables};
+use haypile_storage::store::tx::{Effect, OwnChanges, Scope, Sink, Source, Tx, Unprepared, WholeTables};
 
 const RESERVED: ClientError =
     ClientError::fixed("ERR this key name is reserved for distributed transactions");
@@ -47,7 +47,10 @@ impl KeyCommand {
         if let Some(sink) = &mut sink {
             std::mem::swap(&mut tx.sink, *sink);
         }
-        let reply = (self.run)(&mut tx, args);
+        let mut reply = (self.run)(&mut tx, args);
+        if let Some(error) = Unprepared::refusal(&tx) {
+            reply = Err(error.clone().into());
+        }
         if let Some(sink) = sink {
             std::mem::swap(&mut tx.sink, sink);
         }

@@ -40,6 +40,7 @@ pub mod keyspace;
 pub mod lcs;
 pub mod list;
 pub mod list_move;
+mod look_ups;
 #[cfg(test)]
 mod many_tests;
 pub mod memory;

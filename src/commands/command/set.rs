@@ -2,12 +2,13 @@
 
 use super::answer::{Answer, allow, scan};
 use super::draws::draw;
+use super::look_ups::{in_batches, indexes_of, is_better_read};
 use super::options::{int, random_count};
+use super::zset_combine::{Combination, large};
 use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use bytes::Bytes;
-use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -269,13 +270,6 @@ fn smove(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(Reply::Int(1))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Combination {
-    Inter,
-    Union,
-    Diff,
-}
-
 /// The sets of several keys; `None` for keys that do not exist.
 fn load_all<'k>(
     tx: &mut Tx<'_>,
@@ -310,21 +304,6 @@ fn retain(tx: &mut Tx<'_>, members: &mut Vec<Bytes>, set: &Set<'_>, is_member: b
     let mut found = found.into_iter();
     members.retain(|_| found.next() == Some(is_member));
     Ok(())
-}
-
-/// Where each of these distinct members stands. Hashing one counts as half a step.
-pub(super) fn indexes_of<'m>(
-    tx: &mut Tx<'_>,
-    members: impl ExactSizeIterator<Item = &'m [u8]>,
-) -> Result<HashMap<&'m [u8], usize>, Stop> {
-    tx.spend(u32::try_from(members.len() / 2).unwrap_or(u32::MAX))?;
-    Ok(members.zip(0..).collect())
-}
-
-/// Whether reading all of a collection costs less than looking up so many members in it.
-pub(super) fn is_better_read(len: u64, look_ups: usize) -> bool {
-    const READS_PER_LOOK_UP: u64 = 8;
-    len <= look_ups as u64 * READS_PER_LOOK_UP
 }
 
 fn combine(tx: &mut Tx<'_>, sets: Vec<Option<Set<'_>>>, how: Combination) -> Result<Vec<Bytes>, Stop> {
@@ -374,24 +353,6 @@ fn intersection(tx: &mut Tx<'_>, sets: Vec<Option<Set<'_>>>, limit: u64) -> Resu
     })
 }
 
-/// Collects up to `limit` matches from a scan. `batch` is given a cursor and how many members to try, more each time, and
-/// returns its matches and the next cursor.
-pub(super) fn in_batches<T>(
-    limit: u64,
-    mut batch: impl FnMut(u64, u64) -> Result<(Vec<T>, u64), Stop>,
-) -> Result<Vec<T>, Stop> {
-    let (mut matches, mut cursor, mut count) = (Vec::new(), 0, limit);
-    loop {
-        let (found, next) = batch(cursor, count)?;
-        matches.extend(found);
-        if next == 0 || matches.len() as u64 >= limit {
-            matches.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-            return Ok(matches);
-        }
-        (cursor, count) = (next, count.saturating_mul(8));
-    }
-}
-
 fn answer(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, Stop> {
     let sets = load_all(tx, args.iter(1))?;
     let members = combine(tx, sets, how)?;
@@ -401,17 +362,22 @@ fn answer(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, S
 
 fn store(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, Stop> {
     tx.note_misses(true);
-    let sets = load_all(tx, args.iter(2))?;
+    let mut sets = load_all(tx, args.iter(2))?;
     tx.note_misses(false);
     let raw = matches!(how, Combination::Diff) && first_was_copied(tx, &sets)?;
-    let members = combine(tx, sets, how)?;
     let event = match how {
         Combination::Inter => "sinterstore",
         Combination::Union => "sunionstore",
         Combination::Diff => "sdiffstore",
     };
     let to = tx.key(args.get(1));
-    let count = Set::replace(tx, to, members.into_iter(), raw)?;
+    let count = match large::store_sets(tx, &mut sets, how, (to, raw))? {
+        Some(count) => count,
+        None => {
+            let members = combine(tx, sets, how)?;
+            Set::replace(tx, to, members.into_iter(), raw)?
+        }
+    };
     tx.notify_stored(Classes::SET, event, to, count > 0);
     Ok(Reply::count(count))
 }

@@ -8,9 +8,11 @@ use super::options::int;
 use super::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::hash::Hash;
 use crate::types::list::List;
+use crate::types::list::builder::Builder;
 use crate::types::set::Set;
+use crate::types::sorter::Sorter;
 use crate::types::string;
-use crate::types::zset::SortedSet;
+use crate::types::zset::{SortedSet, Window};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -19,7 +21,7 @@ use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::Kind;
 use haypile_storage::store::tx::{KeyRef, Tx};
-use std::cmp::Ordering;
+use std::ops::Range;
 
 const SORT: Spec = Spec {
     arity: -2,
@@ -102,13 +104,31 @@ impl<'a> Options<'a> {
     }
 
     /// The range of elements to return, out of `len`.
-    fn window(&self, len: usize) -> std::ops::Range<usize> {
-        let from = usize::try_from(self.offset).unwrap_or(0).min(len);
-        let count = match self.count {
-            Some(count) => usize::try_from(count).unwrap_or(len),
-            None => len,
-        };
+    fn window(&self, len: u64) -> Range<u64> {
+        let from = u64::try_from(self.offset).unwrap_or(0).min(len);
+        let count = self.count.and_then(|count| u64::try_from(count).ok()).unwrap_or(len);
         from..from.saturating_add(count).min(len)
+    }
+
+    /// Bytes that sort as an element with this weight does.
+    fn sort_key(&self, weight: Option<&[u8]>, element: &[u8]) -> Result<Vec<u8>, ClientError> {
+        let (mut key, text) = match (self.alpha, weight) {
+            // A missing weight sorts before every text.
+            (true, _) => (vec![u8::from(weight.is_some())], weight.unwrap_or_default()),
+            // Equal numbers are ordered by the elements' text, so that the order is deterministic.
+            (false, _) => {
+                let bits = weight.map_or(Ok(0.0), number_of)?.to_bits();
+                ((if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }).to_be_bytes().to_vec(), element)
+            }
+        };
+        // No key may begin with another, or inverting the bits would not invert the order.
+        key.reserve(text.len() + 2);
+        text.iter().for_each(|byte| if *byte == 0 { key.extend([0, 1]) } else { key.push(*byte) });
+        key.extend([0, 0]);
+        if self.descending {
+            key.iter_mut().for_each(|byte| *byte = !*byte);
+        }
+        Ok(key)
     }
 }
 
@@ -138,9 +158,9 @@ impl<'a> Pattern<'a> {
         Some(([before, element, rest].concat(), field))
     }
 
-    fn value(self, tx: &mut Tx<'_>, element: &Bytes) -> Result<Option<Bytes>, Stop> {
+    fn value(self, tx: &mut Tx<'_>, element: &[u8]) -> Result<Option<Bytes>, Stop> {
         if self.0 == b"#" {
-            return Ok(Some(element.clone()));
+            return Ok(Some(Bytes::copy_from_slice(element)));
         }
         let Some((name, field)) = self.named(element) else { return Ok(None) };
         // No key has a longer name.
@@ -179,92 +199,116 @@ fn sort(tx: &mut Tx<'_>, args: &Args<'_>, may_store: bool) -> Result<Reply, Stop
         // As in Redis, what is stored or given to a script is always the same, and a set has no defined order.
         (options.unsorted, options.alpha, options.by) = (false, true, None);
     }
-    let mut elements = elements(tx, key, kind)?;
-    if options.unsorted {
-        if options.descending && matches!(kind, Some(Kind::SortedSet | Kind::List)) {
-            elements.reverse();
-        }
-    } else {
-        elements = sorted(tx, elements, &options)?;
-    }
-    let window = options.window(elements.len());
-    let mut answer = Vec::new();
-    for element in &elements[window] {
-        if options.get.is_empty() {
-            answer.push(Some(element.clone()));
-        }
-        for pattern in &options.get {
-            answer.push(pattern.value(tx, element)?);
-        }
-    }
+    let source = Source::load(tx, key, kind)?;
     let Some(store) = options.store else {
-        let reply = |value: Option<Bytes>| value.map_or(Reply::Nil, Reply::bulk);
-        return Ok(Reply::Array(answer.into_iter().map(reply).collect()));
+        let mut replies = Vec::new();
+        visit_result(tx, &source, &options, &mut |_, value| {
+            replies.push(value.map_or(Reply::Nil, Reply::bulk));
+            Ok(())
+        })?;
+        return Ok(Reply::Array(replies));
     };
-    let count = answer.len() as u64;
-    let items: Vec<Bytes> = answer.into_iter().map(Option::unwrap_or_default).collect();
     let to = tx.key(args.get(store));
+    let mut list = Builder::new(tx, to);
+    visit_result(tx, &source, &options, &mut |tx, value| list.add(tx, &value.unwrap_or_default()))?;
     tx.note_misses(false);
-    List::replace(tx, to, items.iter().map(|item| &item[..]))?;
+    let count = list.finish(tx)?;
     tx.notify_stored(Classes::LIST, "sortstore", to, count > 0);
     Ok(Reply::count(count))
 }
 
-fn elements(tx: &mut Tx<'_>, key: KeyRef<'_>, kind: Option<Kind>) -> Result<Vec<Bytes>, Stop> {
-    match kind {
-        None => Ok(Vec::new()),
-        Some(Kind::List) => match List::load(tx, key)? {
-            Some(list) => {
-                let len = list.len();
-                list.range(tx, 0..len)
+enum Source<'k> {
+    None,
+    List(List<'k>),
+    Set(Set<'k>),
+    SortedSet(SortedSet<'k>),
+}
+
+impl<'k> Source<'k> {
+    fn load(tx: &mut Tx<'_>, key: KeyRef<'k>, kind: Option<Kind>) -> Result<Source<'k>, Stop> {
+        let source = match kind {
+            None => None,
+            Some(Kind::List) => List::load(tx, key)?.map(Source::List),
+            Some(Kind::Set) => Set::load(tx, key)?.map(Source::Set),
+            Some(Kind::SortedSet) => SortedSet::load(tx, key)?.map(Source::SortedSet),
+            Some(Kind::String | Kind::Hash | Kind::Stream | Kind::Json | Kind::Bloom) => {
+                return Err(ClientError::WRONG_TYPE.into());
             }
-            None => Ok(Vec::new()),
-        },
-        Some(Kind::Set) => match Set::load(tx, key)? {
-            Some(set) => set.members(tx),
-            None => Ok(Vec::new()),
-        },
-        Some(Kind::SortedSet) => match SortedSet::load(tx, key)? {
-            Some(set) => set.members(tx),
-            None => Ok(Vec::new()),
-        },
-        Some(Kind::String | Kind::Hash | Kind::Stream | Kind::Json | Kind::Bloom) => {
-            Err(ClientError::WRONG_TYPE.into())
+        };
+        Ok(source.unwrap_or(Source::None))
+    }
+
+    fn len(&self) -> Result<u64, Stop> {
+        match self {
+            Source::None => Ok(0),
+            Source::List(list) => Ok(list.len()),
+            Source::Set(set) => set.len(),
+            Source::SortedSet(set) => set.len(),
+        }
+    }
+
+    /// Visits the elements with these indexes, which count from the end if `reverse` and the type has an order.
+    fn visit(
+        &self,
+        tx: &mut Tx<'_>,
+        Range { start, end }: Range<u64>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let mut next = if matches!(self, Source::Set(_)) { 0 } else { start };
+        let mut take = |element: &[u8]| {
+            next += 1;
+            if next > start { visit(element).map(|()| next < end) } else { Ok(true) }
+        };
+        match self {
+            Source::List(list) if start < end && reverse => {
+                list.visit(tx, list.len() - 1 - start, true, &mut |tx, item| take(&item.read(tx)?))
+            }
+            Source::List(list) => list.visit_range(tx, start..end, &mut |tx, item| take(&item.read(tx)?)),
+            Source::Set(set) if start < end => set.visit(tx, &mut take),
+            Source::SortedSet(set) if start < end => {
+                let window = Window { reverse, offset: start, count: end - start, ..Window::whole() };
+                set.visit(tx, &window, &mut |member, _| take(member))
+            }
+            Source::None | Source::Set(_) | Source::SortedSet(_) => Ok(()),
         }
     }
 }
 
-/// The value by which an element is sorted.
-enum Weight {
-    Number(f64),
-    /// `None` sorts before every text.
-    Text(Option<Bytes>),
-}
+type VisitItem<'v> = dyn FnMut(&mut Tx<'_>, Option<Bytes>) -> Result<(), Stop> + 'v;
 
-fn sorted(tx: &mut Tx<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> Result<Vec<Bytes>, Stop> {
-    let mut weighed = Vec::with_capacity(elements.len());
-    for element in elements {
-        let text = match options.by {
-            Some(by) => by.value(tx, &element)?,
-            None => Some(element.clone()),
-        };
-        let weight = match (options.alpha, text) {
-            (true, text) => Weight::Text(text),
-            (false, None) => Weight::Number(0.0),
-            (false, Some(text)) => Weight::Number(number_of(&text)?),
-        };
-        weighed.push((weight, element));
+/// Calls `visit` with each item of the reply.
+fn visit_result(
+    tx: &mut Tx<'_>,
+    source: &Source<'_>,
+    options: &Options<'_>,
+    visit: &mut VisitItem<'_>,
+) -> Result<(), Stop> {
+    let (len, mut sorter) = (source.len()?, Sorter::new(tx));
+    let mut window = options.window(len);
+    if options.unsorted {
+        source.visit(tx, window, options.descending, &mut |element| sorter.push(&[], element))?;
+        window = 0..len;
+    } else if let Some(by) = options.by {
+        // No other key can be read during a visit.
+        let mut all = Sorter::new(tx);
+        source.visit(tx, 0..len, false, &mut |element| all.push(&[], element))?;
+        all.finish(&mut |_, element| {
+            sorter.push(&options.sort_key(by.value(tx, element)?.as_deref(), element)?, element)
+        })?;
+    } else {
+        let push = &mut |element: &[u8]| sorter.push(&options.sort_key(Some(element), element)?, element);
+        source.visit(tx, 0..len, false, push)?;
     }
-    weighed.sort_by(|(a, first), (b, second)| {
-        let order = match (a, b) {
-            // Equal numbers are ordered by the elements' text, so that the order is deterministic.
-            (Weight::Number(a), Weight::Number(b)) => a.total_cmp(b).then_with(|| first.cmp(second)),
-            (Weight::Text(a), Weight::Text(b)) => a.cmp(b),
-            _ => Ordering::Equal,
-        };
-        if options.descending { order.reverse() } else { order }
-    });
-    Ok(weighed.into_iter().map(|(_, element)| element).collect())
+    let mut next = 0;
+    sorter.finish(&mut |_, element| {
+        next += 1;
+        match &options.get[..] {
+            _ if !window.contains(&(next - 1)) => Ok(()),
+            [] => visit(tx, Some(Bytes::copy_from_slice(element))),
+            patterns => patterns.iter().try_for_each(|of| of.value(tx, element).and_then(|it| visit(tx, it))),
+        }
+    })
 }
 
 fn number_of(text: &[u8]) -> Result<f64, ClientError> {

@@ -2,13 +2,16 @@
 //!
 //! Parses arguments and builds replies.
 
+pub(super) mod large;
+
 use super::answer::allow;
+use super::look_ups::{in_batches, indexes_of, is_better_read};
 use super::options::int;
-use super::set::{in_batches, indexes_of, is_better_read};
 use super::zset::{ZSET, members};
 use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
+use crate::types::zset::builder::Builder;
 use crate::types::zset::{Scored, SortedSet, VisitMember, Window};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -77,7 +80,7 @@ fn store_keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Combination {
+pub(super) enum Combination {
     Union,
     Inter,
     Diff,
@@ -251,18 +254,27 @@ impl Options {
     }
 }
 
-/// Combines the sources whose number is argument `at`. Returns the sorted result, and whether scores are
-/// requested.
-fn combine(
+/// The sources whose number is argument `at`, and the options.
+fn parse<'k>(
     tx: &mut Tx<'_>,
-    args: &Args<'_>,
+    args: &Args<'k>,
     at: usize,
     how: Combination,
-) -> Result<(Vec<Scored>, bool), Stop> {
+) -> Result<(Vec<Source<'k>>, Options), Stop> {
     let keys = source_keys(args, at)?;
     // Redis checks the types of the keys before it parses the options.
     let mut sources = load(tx, args, keys.clone())?;
-    let Options { aggregate, with_scores } = Options::parse(args, keys.end, &mut sources, how, at > 1)?;
+    let options = Options::parse(args, keys.end, &mut sources, how, at > 1)?;
+    Ok((sources, options))
+}
+
+/// The sorted result.
+fn combine(
+    tx: &mut Tx<'_>,
+    sources: Vec<Source<'_>>,
+    how: Combination,
+    aggregate: Aggregate,
+) -> Result<Vec<Scored>, Stop> {
     let mut combined = match how {
         Combination::Union => union(tx, sources, aggregate)?,
         Combination::Inter => intersection(tx, sources, aggregate, u64::MAX)?,
@@ -272,7 +284,7 @@ fn combine(
         score.partial_cmp(other).unwrap_or(Ordering::Equal).then_with(|| member.cmp(other_member))
     };
     combined.sort_unstable_by(order);
-    Ok((combined, with_scores))
+    Ok(combined)
 }
 
 /// Redis starts with the smallest set. Another order would round sums differently.
@@ -352,24 +364,33 @@ fn list(tx: &mut Tx<'_>, members: &Members<'_>) -> Result<Vec<Scored>, Stop> {
 }
 
 fn answer(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, Stop> {
-    let (combined, with_scores) = combine(tx, args, 1, how)?;
+    let (sources, Options { aggregate, with_scores }) = parse(tx, args, 1, how)?;
+    let combined = combine(tx, sources, how, aggregate)?;
     allow(tx, combined.len() as u64)?;
     Ok(members(combined, with_scores))
 }
 
 fn store(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, Stop> {
     tx.note_misses(true);
-    let (combined, _) = combine(tx, args, 2, how)?;
+    let (sources, Options { aggregate, .. }) = parse(tx, args, 2, how)?;
     tx.note_misses(false);
     let to = tx.key(args.get(1));
-    SortedSet::replace(tx, to, &combined)?;
+    let count = if large::is_large(how, &sources) {
+        let mut result = Builder::new(tx, to);
+        large::combine(tx, sources, how, aggregate, &mut |member, score| result.add(member, score))?;
+        result.finish(tx)?
+    } else {
+        let combined = combine(tx, sources, how, aggregate)?;
+        SortedSet::replace(tx, to, &combined)?;
+        combined.len() as u64
+    };
     let event = match how {
         Combination::Union => "zunionstore",
         Combination::Inter => "zinterstore",
         Combination::Diff => "zdiffstore",
     };
-    tx.notify_stored(Classes::SORTED_SET, event, to, !combined.is_empty());
-    Ok(Reply::count(combined.len() as u64))
+    tx.notify_stored(Classes::SORTED_SET, event, to, count > 0);
+    Ok(Reply::count(count))
 }
 
 fn zintercard(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

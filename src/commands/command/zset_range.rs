@@ -6,6 +6,7 @@ use super::answer::{Answer, allow};
 use super::options::int;
 use super::zset::ZSET;
 use super::{KeyCommand, Keys, flag};
+use crate::types::zset::builder::Builder;
 use crate::types::zset::{Bound, MemberRange, Places, ScoreRange, SortedSet, Window};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -307,17 +308,15 @@ fn zrangestore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     tx.note_misses(true);
     let source = SortedSet::load(tx, tx.key(args.get(2)))?;
     tx.note_misses(false);
-    let found = match source {
-        Some(set) => {
-            let window = wanted.window(tx, &set)?;
-            set.list(tx, &window)?
-        }
-        None => Vec::new(),
-    };
     let to = tx.key(args.get(1));
-    SortedSet::replace(tx, to, &found)?;
-    tx.notify_stored(Classes::SORTED_SET, "zrangestore", to, !found.is_empty());
-    Ok(Reply::count(found.len() as u64))
+    let mut result = Builder::new(tx, to);
+    if let Some(set) = source {
+        let window = wanted.window(tx, &set)?;
+        set.visit(tx, &window, &mut |member, score| result.add(member, score).map(|()| true))?;
+    }
+    let count = result.finish(tx)?;
+    tx.notify_stored(Classes::SORTED_SET, "zrangestore", to, count > 0);
+    Ok(Reply::count(count))
 }
 
 fn count(tx: &mut Tx<'_>, args: &Args<'_>, by: By) -> Result<Reply, Stop> {

@@ -13,7 +13,7 @@ use super::zset::{self, SortedSet, Window};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_storage::store::row::{Body, Extra, Kind, PAGE_TAG, Row};
-use haypile_storage::store::tx::{KeyRef, Subs, Tx};
+use haypile_storage::store::tx::{KeyRef, NewValue, Subs, Tx};
 
 /// The subs of every element of a version, whatever its tag.
 const ALL_TAGS: (&[u8], &[u8]) = (&[0], &[128]);
@@ -29,15 +29,11 @@ pub fn copy(tx: &mut Tx<'_>, from: KeyRef<'_>, row: &Row, to: KeyRef<'_>) -> Res
     if row.kind == Kind::Bloom {
         bloom::fits_in_memory(bloom::pieces_bytes(*count))?;
     }
-    let mut elements = Vec::new();
+    let mut copy = NewValue::new(tx, to);
     tx.scan(from, *version, &Subs::new(ALL_TAGS.0, ALL_TAGS.1), &mut |sub, value| {
-        elements.push((Bytes::copy_from_slice(sub), Bytes::copy_from_slice(value)));
-        Ok(true)
+        copy.put(sub, Bytes::copy_from_slice(value)).map(|()| true)
     })?;
-    let own = tx.new_version(to)?;
-    for (sub, value) in elements {
-        tx.put_element(to, own, &sub, Some(value));
-    }
+    let own = copy.finish(tx)?;
     Ok(Row { body: Body::Elements { version: own, count: *count, extra: extra.clone() }, ..row.clone() })
 }
 

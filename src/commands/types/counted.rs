@@ -14,6 +14,7 @@ use haypile_base::error::Stop;
 use haypile_base::value::copied;
 use haypile_storage::store::row::Version;
 use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
+use std::convert::Infallible;
 
 /// First byte of a bucket's sub.
 const TAG: u8 = 3;
@@ -76,25 +77,15 @@ impl<'k> Counted<'k> {
     /// Builds the buckets of a collection that has none. `elements` are all its elements in order, with their
     /// weights.
     pub fn build<'e>(&self, tx: &mut Tx<'_>, elements: impl Iterator<Item = (&'e [u8], u64)>) {
-        let (mut levels, mut last) = ([Bucket::default(), Bucket::default()], &[][..]);
-        for (place, weight) in elements {
-            let before = std::mem::replace(&mut last, place);
-            if levels[0].width == WIDTH_CUT {
-                let place = shortened(place, before);
-                let full = std::mem::replace(&mut levels[0], Bucket::at(place));
-                self.put(tx, 0, &full);
-                if levels[1].width == WIDTH_CUT {
-                    let full = std::mem::replace(&mut levels[1], Bucket::at(place));
-                    self.put(tx, 1, &full);
-                }
-            }
-            levels[1].width += u64::from(levels[0].width == 0);
-            levels[0].width += 1;
-            levels.iter_mut().for_each(|bucket| bucket.weight += weight);
-        }
-        for (level, bucket) in (0..LEVELS).zip(&levels) {
-            self.put(tx, level, bucket);
-        }
+        let mut put = |sub: &[u8], value| {
+            tx.put_element(self.key, self.version, sub, Some(value));
+            Ok::<_, Infallible>(())
+        };
+        let mut buckets = NewBuckets::default();
+        let Ok(()) = elements
+            .into_iter()
+            .try_for_each(|(place, weight)| buckets.add(place, weight, &mut put))
+            .and_then(|()| buckets.finish(&mut put));
     }
 
     /// Counts a new element, which must be stored already.
@@ -331,6 +322,44 @@ impl<'k> Counted<'k> {
 
     fn put(&self, tx: &mut Tx<'_>, level: u8, bucket: &Bucket) {
         tx.put_element(self.key, self.version, &sub(level, &bucket.place), Some(bucket.encode()));
+    }
+}
+
+/// Builds the buckets of a collection from its elements, in order. `put` gets the sub and the value of each.
+#[derive(Default)]
+pub(super) struct NewBuckets {
+    levels: [Bucket; LEVELS as usize],
+    last: Sub,
+}
+
+impl NewBuckets {
+    pub fn add<E>(
+        &mut self,
+        place: &[u8],
+        weight: u64,
+        put: &mut impl FnMut(&[u8], Bytes) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let NewBuckets { levels, last } = self;
+        if levels[0].width == WIDTH_CUT {
+            let start = shortened(place, last);
+            let full = if levels[1].width == WIDTH_CUT { 2 } else { 1 };
+            for (level, bucket) in (0..full).zip(&mut *levels) {
+                let full = std::mem::replace(bucket, Bucket::at(start));
+                put(&sub(level, &full.place), full.encode())?;
+            }
+        }
+        levels[1].width += u64::from(levels[0].width == 0);
+        levels[0].width += 1;
+        levels.iter_mut().for_each(|bucket| bucket.weight += weight);
+        last.clear();
+        last.extend_from_slice(place);
+        Ok(())
+    }
+
+    pub fn finish<E>(self, put: &mut impl FnMut(&[u8], Bytes) -> Result<(), E>) -> Result<(), E> {
+        (0..LEVELS)
+            .zip(&self.levels)
+            .try_for_each(|(level, bucket)| put(&sub(level, &bucket.place), bucket.encode()))
     }
 }
 

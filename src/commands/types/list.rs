@@ -13,6 +13,7 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use long::Long;
 use std::ops::Range;
 
+pub(crate) mod builder;
 mod chunk;
 mod difference;
 mod edge;

@@ -27,6 +27,7 @@ pub mod names;
 pub mod packed;
 pub mod producers;
 pub mod set;
+pub(crate) mod sorter;
 pub mod stream;
 pub mod string;
 pub mod value;

@@ -3,12 +3,13 @@
 //! Knows no command and no reply.
 
 use super::map::Map;
+use super::names;
 use super::packed::Packed;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::resp::number::parse_i64;
-use haypile_storage::store::row::{Body, Form, Kind, Row};
-use haypile_storage::store::tx::{KeyRef, Tx};
+use haypile_storage::store::row::{Body, Extra, Form, Kind, Row};
+use haypile_storage::store::tx::{KeyRef, NewValue, Tx};
 
 /// Redis uses an intset for integers up to this number of members.
 const INTSET_MAX: u64 = 512;
@@ -30,6 +31,45 @@ fn all_short(mut body: Packed<'_>) -> bool {
     body.number().is_ok()
         && std::iter::from_fn(|| (!body.is_empty()).then(|| body.text()))
             .all(|member| member.is_ok_and(|member| member.len() <= LISTPACK_MAX_BYTES))
+}
+
+/// Builds a set that may be larger than memory, from distinct members.
+pub(crate) struct Builder<'k> {
+    key: KeyRef<'k>,
+    count: u64,
+    /// All members, until they are more than `INTSET_MAX`.
+    few: Vec<Bytes>,
+    value: NewValue,
+}
+
+impl<'k> Builder<'k> {
+    pub fn new(tx: &mut Tx<'_>, key: KeyRef<'k>) -> Builder<'k> {
+        Builder { key, count: 0, few: Vec::new(), value: NewValue::new(tx, key) }
+    }
+
+    pub fn add(&mut self, member: &[u8]) -> Result<(), Stop> {
+        self.count += 1;
+        if self.count <= INTSET_MAX {
+            self.few.push(Bytes::copy_from_slice(member));
+            return Ok(());
+        }
+        let few = std::mem::take(&mut self.few);
+        let mut members = few.iter().map(|member| &member[..]).chain([member]);
+        members.try_for_each(|member| self.value.put(&names::sub(member), Bytes::new()))
+    }
+
+    /// As `Set::replace`.
+    pub fn finish(self, tx: &mut Tx<'_>, raw: bool) -> Result<u64, Stop> {
+        let Builder { key, count, few, value } = self;
+        if count <= INTSET_MAX {
+            return Set::replace(tx, key, few.into_iter(), raw);
+        }
+        tx.spend(u32::try_from(count).unwrap_or(u32::MAX))?;
+        let existed = tx.row(key)?.is_some();
+        let body = Body::Elements { version: value.finish(tx)?, count, extra: Extra::None };
+        tx.put(key, Row { form: Form::Raw, ..Row::new(Kind::Set, body) }, Some(existed));
+        Ok(count)
+    }
 }
 
 pub struct Set<'k>(Map<'k>);

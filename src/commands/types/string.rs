@@ -9,7 +9,7 @@ use haypile_base::limits::VALUE_MAX_BYTES;
 use haypile_base::resp::number;
 use haypile_base::value::Blob;
 use haypile_storage::store::row::{Body, Form, Row, STRING_INLINE_MAX_BYTES, STRING_PIECE_BYTES, Version};
-use haypile_storage::store::tx::{KeyRef, Tx};
+use haypile_storage::store::tx::{KeyRef, NewValue, Tx};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -122,6 +122,24 @@ pub fn create(tx: &mut Tx<'_>, key: KeyRef<'_>, value: &[u8]) -> Result<Row, Sto
     Ok(Row { body: Body::Pieces { version, len }, ..Row::string(Blob::EMPTY) })
 }
 
+/// As `create`, for a value that is computed one range at a time.
+pub(crate) fn compute(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    len: u64,
+    mut bytes_in: impl FnMut(&mut Tx<'_>, Range<u64>) -> Result<Vec<u8>, Stop>,
+) -> Result<Row, Stop> {
+    if len <= STRING_INLINE_MAX_BYTES as u64 {
+        return Ok(Row::string(Blob::copied(&bytes_in(tx, 0..len)?)));
+    }
+    spend(tx, &(0..len))?;
+    let mut value = NewValue::new(tx, key);
+    tx.for_each_together(parts(&(0..len)), |tx, part| {
+        value.put(&part.sub(), bytes_in(tx, part.start()..part.start() + part.len() as u64)?.into())
+    })?;
+    Ok(Row { body: Body::Pieces { version: value.finish(tx)?, len }, ..Row::string(Blob::EMPTY) })
+}
+
 /// Writes `data` at `offset` and returns the new row. A gap is filled with zeros, and the encoding becomes raw.
 /// `data` may be empty only at the end. Touches only the pieces that `data` overlaps, unless a short value
 /// becomes long.
@@ -208,14 +226,11 @@ fn write_patches(
 pub fn copy(tx: &mut Tx<'_>, from: KeyRef<'_>, row: &Row, to: KeyRef<'_>) -> Result<Row, Stop> {
     let Body::Pieces { version, len } = row.body else { return Ok(row.clone()) };
     spend(tx, &(0..len))?;
-    let own = tx.new_version(to)?;
+    let mut copy = NewValue::new(tx, to);
     tx.for_each_together(parts(&(0..len)), |tx, part| {
-        if let Some(piece) = tx.element(from, version, &part.sub())? {
-            tx.put_element(to, own, &part.sub(), Some(piece));
-        }
-        Ok(())
+        tx.element(from, version, &part.sub())?.map_or(Ok(()), |piece| copy.put(&part.sub(), piece))
     })?;
-    Ok(Row { body: Body::Pieces { version: own, len }, ..row.clone() })
+    Ok(Row { body: Body::Pieces { version: copy.finish(tx)?, len }, ..row.clone() })
 }
 
 /// Counts the steps for the pieces of a range, before any of them is touched.

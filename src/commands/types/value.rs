@@ -7,7 +7,7 @@ use super::packed::{Packed, damaged};
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_storage::store::row::{STRING_INLINE_MAX_BYTES, STRING_PIECE_BYTES, Version};
-use haypile_storage::store::tx::{KeyRef, Sub, Tx};
+use haypile_storage::store::tx::{KeyRef, NewValue, Sub, Tx};
 
 const TAG_PIECE: u8 = 127;
 const FLAG_EXPIRES: u8 = 1;
@@ -153,6 +153,16 @@ pub fn encode(
     }
     encode_pieces(id, len, expire_ms, out);
     Ok(())
+}
+
+/// As `encode`, for a long value in a new collection. Returns the encoding.
+pub(super) fn put_pieces(collection: &mut NewValue, id: u64, value: &[u8]) -> Result<Vec<u8>, Stop> {
+    for (piece, bytes) in (0..).zip(value.chunks(STRING_PIECE_BYTES)) {
+        collection.put(&sub(id, piece), Bytes::copy_from_slice(bytes))?;
+    }
+    let mut encoded = Vec::new();
+    encode_pieces(id, value.len() as u64, None, &mut encoded);
+    Ok(encoded)
 }
 
 fn encode_pieces(id: u64, len: u64, expire_ms: Option<u64>, out: &mut Vec<u8>) {

@@ -17,6 +17,7 @@ use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
 use pages::Pages;
 use place::{Entries, Entry, TAG};
 
+pub(crate) mod builder;
 mod page_effects;
 mod page_writer;
 mod pages;

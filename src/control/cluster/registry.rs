@@ -320,6 +320,7 @@ impl Poller {
         }
         cluster.outsiders.replace(outsiders);
         paging::with_conditions(|of| of.cluster_agrees = pages);
+        cluster.cores.published.set_earlier_peers(voters::any_lacks_unprepared(found)?);
         let distributed = std::mem::replace(&mut cluster.stored.borrow_mut().distributes, distributes);
         if nodes != cluster.stored.borrow().nodes || distributed != distributes {
             cluster.stored.borrow_mut().nodes = nodes;

@@ -170,9 +170,11 @@ impl ReplicaLink {
         };
         let (shards, is_capture) = (node.logs.len(), matches!(peer, Subscriber::Capture(_)));
         let (result_sender, results) = unbounded_channel();
+        let mut machine =
+            Primary::new(settings, steady_ms()).with_split_records(context.cores.split_records.last());
+        machine.set_earlier(context.cores.published.has_earlier_peers());
         ReplicaLink {
-            machine: Primary::new(settings, steady_ms())
-                .with_split_records(context.cores.split_records.last()),
+            machine,
             logs: node.logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect(),
             published: vec![Lsn::ZERO; shards],
             wanted: FxHashMap::default(),
@@ -238,6 +240,7 @@ impl ReplicaLink {
                 messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(&messages),
                 _ = tick.tick() => {
                     self.machine.set_timeout(self.context.cores.silence_max_ms());
+                    self.machine.set_earlier(self.context.cores.published.has_earlier_peers());
                     self.handle(Event::Tick { now_ms: steady_ms() });
                 }
             }

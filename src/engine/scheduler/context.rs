@@ -25,9 +25,10 @@ use haypile_base::metrics::{CoreStats, CoreTimes};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId, SlotHash, TableId};
 use haypile_base::util::latest::LatestCopy;
+use haypile_commands::command::flag;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::StoreError;
-use haypile_storage::store::tx::{Located, Scope};
+use haypile_storage::store::tx::{Located, Scope, Unprepared};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
@@ -87,6 +88,9 @@ impl ExpireLimit {
     }
 }
 
+/// Called with whether the node is a replica, and whether the command may add data.
+type OpenUnprepared = Box<dyn Fn(bool, bool) -> Arc<Unprepared> + Send>;
+
 pub struct Context {
     pub setting: CoreSettings,
     pub clock: Clock,
@@ -117,6 +121,9 @@ pub struct Context {
     pub times: CoreTimes,
     pub events: Events,
     pub recorders: Recorders,
+    /// Internal: None if nothing takes unprepared elements to the logs.
+    #[doc(hidden)]
+    pub open_unprepared: Option<OpenUnprepared>,
     /// Seed for the random choices of the next command.
     seed: Cell<u64>,
 }
@@ -153,6 +160,7 @@ impl Context {
             times: CoreTimes::default(),
             events: Events::default(),
             recorders: Recorders::default(),
+            open_unprepared: None,
             seed: Cell::new(fastrand::u64(..)),
         }
     }
@@ -165,6 +173,14 @@ impl Context {
     #[inline]
     pub fn incomplete(&self) -> Incomplete {
         self.published.incomplete.get_through(&self.incomplete)
+    }
+
+    /// Internal: for a command that runs on the pool to its end. `was_replica`: the node was one when it arrived.
+    #[doc(hidden)]
+    pub fn unprepared(&self, call: &Call<'_>, was_replica: bool) -> Option<Arc<Unprepared>> {
+        let open =
+            self.open_unprepared.as_ref().filter(|_| call.writes() && !self.published.has_earlier_peers())?;
+        Some(open(was_replica, call.command.spec.has(flag::DENYOOM)))
     }
 
     /// Whether a full sync has begun for these keys. It may have since their command was admitted, so this is asked

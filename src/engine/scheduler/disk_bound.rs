@@ -121,11 +121,18 @@ impl DiskBound {
         self.refused.contains(&of)
     }
 
-    /// Whether one command's writes to these tables are too large ever to fit. Nothing is evicted for such a command.
-    pub(crate) fn is_too_large(&self, bytes: u64, mut tables: impl Iterator<Item = TableId>) -> bool {
+    /// Internal: whether one command's writes to these tables are too large ever to fit. Nothing is evicted for such a command.
+    #[doc(hidden)]
+    pub fn is_too_large(&self, bytes: u64, mut tables: impl Iterator<Item = TableId>) -> bool {
         let bounds = &self.node.table_bounds;
         self.settings.budget.is_some_and(|budget| bytes > budget.write_bytes)
             || !bounds.is_empty() && tables.any(|table| bounds.get(&table).is_some_and(|most| bytes > *most))
+    }
+
+    /// Internal: whether writes to this table wait for room.
+    #[doc(hidden)]
+    pub fn awaits_room(&self, table: TableId, monotonic_ms: u64) -> bool {
+        [None, Some(table)].into_iter().any(|of| self.waited_ms(of, monotonic_ms).is_some())
     }
 
     /// Whether the data fits a new bound, but the directory does not yet. No write has to wait for that, so nothing

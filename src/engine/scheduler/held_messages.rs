@@ -63,13 +63,16 @@ impl HeldMessages {
         send(&mut context.outgoing, &mut self.acknowledgeable, upto, (lsn, to, message));
     }
 
-    /// Sends a message at the end of the first turn in which the log is stable and copied up to `lsn`, its end.
+    /// Sends a message at the end of the first turn in which the log is stable up to `lsn`, its end, and in a
+    /// cluster copied.
     pub fn send_when_copied(&mut self, (to, message): (CoreId, Message), lsn: Lsn) {
         self.copied.push_back((lsn, to, message));
     }
 
     pub fn has_copied(&self, shard: &Shard, context: &Context) -> bool {
-        let upto = || shard.stable.upto().min(context.published.copied(shard.id));
+        let copied =
+            || if context.map.own().is_some() { context.published.copied(shard.id) } else { Lsn(u64::MAX) };
+        let upto = || shard.stable.upto().min(copied());
         self.copied.front().is_some_and(|(lsn, ..)| *lsn <= upto())
     }
 

@@ -113,7 +113,9 @@ impl LocalShard {
         let (shard, end) = (self.shard.id, self.shard.log.written_or_pending());
         if is_urgent {
             self.shard.stable.want(end);
-            context.published.want_copies(shard, end);
+            if context.map.own().is_some() {
+                context.published.want_copies(shard, end);
+            }
         }
         let done = Message::StepDone(StepDone::Committed { gather: txn_id, shard });
         self.held.send_when_copied((txn_id.core, done), end);

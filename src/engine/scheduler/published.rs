@@ -49,6 +49,8 @@ pub struct Published {
     /// This node is a primary that may have lost records in a power failure, and is recovering them from its replicas.
     loading: AtomicBool,
     pub incomplete: SharedIncomplete,
+    /// A replica or a member of the cluster has a version whose compaction would remove unprepared elements.
+    has_earlier_peers: AtomicBool,
     /// By shard: its `AcceptedWrites`. If its disk is full, clients' writes are refused, and those of a primary wait.
     accepted_writes: Box<[AtomicU8]>,
     /// The number of replicas that have acknowledged recently.
@@ -113,6 +115,7 @@ impl Published {
             relays: AtomicBool::new(false),
             loading: AtomicBool::new(false),
             incomplete: SharedIncomplete::default(),
+            has_earlier_peers: AtomicBool::new(false),
             accepted_writes: (0..shards).map(|_| AtomicU8::new(AcceptedWrites::Everything as u8)).collect(),
             good_replicas: AtomicU32::new(0),
             quorum_level: AtomicU32::new(0),
@@ -416,6 +419,18 @@ impl Published {
 
     pub fn may_distribute(&self) -> bool {
         self.may_distribute.load(Ordering::Relaxed)
+    }
+
+    /// Internal: whether large values have to be logged in one record.
+    #[doc(hidden)]
+    pub fn has_earlier_peers(&self) -> bool {
+        self.has_earlier_peers.load(Ordering::Acquire)
+    }
+
+    /// Internal: see `has_earlier_peers`.
+    #[doc(hidden)]
+    pub fn set_earlier_peers(&self, has_any: bool) {
+        self.has_earlier_peers.store(has_any, Ordering::Release);
     }
 
     pub fn copied(&self, shard: ShardId) -> Lsn {

@@ -370,7 +370,8 @@ impl Tasks {
             context.recorders.note_run(&call.call(), 0, shard, scope.hash);
         }
         let meter = context.recorders.meter_of_job(&call.call());
-        let run = PoolRun::new(shard, call, scope, long_reply).metered(meter);
+        let unprepared = context.unprepared(&call.call(), task.was_replica);
+        let run = PoolRun::new(shard, call, scope, long_reply).with(meter, unprepared);
         if !task.write {
             self.release(id, shard);
         }

@@ -27,7 +27,7 @@ use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{Operation, Origin, SlotWide, origin};
 use haypile_storage::store::row::{Kind, LOG_ONLY_TAG};
-use haypile_storage::store::transaction_records::is_record;
+use haypile_storage::store::transaction_records::{is_marker, is_record};
 use haypile_storage::store::tx::{Change, Effect, KeyMigration};
 use haypile_storage::store::{
     Cached, ElementWrite, ExpiryEntries, ExpiryEntry, FetchedValue, FrozenMemtable, Generation, KeyName,
@@ -420,7 +420,7 @@ impl Data {
         let written = written.map(|of| ElementWrite { is_new: of.is_new && is_whole, ..of });
         let Some(row) = row else {
             self.deletions += self.hot.write_elements(name, written, lsn);
-            if self.watches.has(last.table, &last.name) {
+            if self.watches.has(last.table, &last.name) && !self.watches.is_unprepared(last) {
                 let row = self.peek_row(generation, &last.name.to_bytes()).flatten();
                 self.note_change(effects, row.as_ref(), lsn, false);
             }
@@ -506,7 +506,12 @@ impl Data {
         {
             before.row = KnownRow::Row(row);
         }
-        let is_new = self.key_counts.note(effect, &before.row, &mut self.slots, &self.store, now_ms);
+        let is_new = if is_marker(&effect.name) {
+            self.watches.note_marker(effect);
+            false
+        } else {
+            self.key_counts.note(effect, &before.row, &mut self.slots, &self.store, now_ms)
+        };
         let is_unread = !is_new && matches!((effect.existed, &before.row), (None, KnownRow::Unknown));
         let before = if let KnownRow::Row(row) = &before.row { Some(row) } else { None };
         if let Some(freed) = &mut self.freed {

@@ -12,7 +12,7 @@ use haypile_base::knobs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::{Touch, renewed_term};
 use haypile_storage::store::effects::{Adopted, SlotRange, SlotWide};
-use haypile_storage::store::transaction_records::is_record;
+use haypile_storage::store::transaction_records::{is_marker, is_record};
 use haypile_storage::store::{Generation, SlotCounts, SlotEntry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::Ordering;
@@ -418,6 +418,7 @@ impl SlotTable {
     #[inline]
     pub(crate) fn note_row(&mut self, generation: Generation, name: &[u8], exists: bool) {
         if is_record(name)
+            && !is_marker(name)
             && let Some(records) = &mut self.records
         {
             records.note(generation, name, exists);

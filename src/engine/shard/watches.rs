@@ -7,8 +7,8 @@ use super::changed_keys::KeyChanges;
 use super::tagged_keys::TaggedKeys;
 use bytes::Bytes;
 use haypile_base::slot::{ShardId, Slot, TableId};
-use haypile_storage::store::transaction_records::is_record;
-use haypile_storage::store::tx::{KeyMigration, LastChange};
+use haypile_storage::store::transaction_records::{Marker, is_record};
+use haypile_storage::store::tx::{Change, Effect, KeyMigration, LastChange};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
@@ -23,6 +23,8 @@ struct Watched {
     /// It may have an expiry time that was unknown when the watch began.
     may_end: bool,
     last: LastChange,
+    /// `Marker::index` of a large value that is being written, and that is not the key's yet.
+    unprepared: Option<u64>,
 }
 
 #[derive(Default)]
@@ -56,7 +58,7 @@ impl Watches {
     /// A session watches a key, in addition to those that it has.
     pub fn add(&mut self, client: u64, key: (TableId, Bytes), (shard, slot): (ShardId, Slot), moves: bool) {
         let last = LastChange { shard, ..LastChange::default() };
-        let new = Watched { slot, watchers: 0, mover: None, may_end: false, last };
+        let new = Watched { slot, watchers: 0, mover: None, may_end: false, last, unprepared: None };
         let watched = self.keys.entry(key.clone()).or_insert(new);
         if moves && watched.mover == Some(client) {
             // A migration may retry any number of times.
@@ -134,8 +136,26 @@ impl Watches {
             && let Some(watched) = self.keys.get_mut(&(table, Bytes::copy_from_slice(name)))
             && (!expired || watched.may_end)
         {
-            watched.last.lsn = lsn;
+            (watched.last.lsn, watched.unprepared) = (lsn, None);
         }
+    }
+
+    #[cold]
+    pub(super) fn note_marker(&mut self, effect: &Effect) {
+        Marker::note_stored();
+        if let Change::Put(row) = &effect.change
+            && let Some(Marker { index, key }) = Marker::of(&effect.name, row)
+            && let Some(watched) = self.keys.get_mut(&(effect.table, Bytes::copy_from_slice(key)))
+        {
+            watched.unprepared = Some(index);
+        }
+    }
+
+    /// Whether no row refers to this element yet, so that it is no change.
+    pub(super) fn is_unprepared(&self, effect: &Effect) -> bool {
+        let watched = || self.keys.get(&(effect.table, effect.name.to_bytes()));
+        matches!(effect.change, Change::Element { version, .. }
+            if version.is_unprepared() && watched().is_some_and(|of| of.unprepared == Some(version.index())))
     }
 
     /// Notes that entire tables or slots change.

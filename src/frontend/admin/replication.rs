@@ -13,7 +13,7 @@ use haypile_commands::command::Group::Server;
 use haypile_commands::command::flag::{ADMIN, DANGEROUS, FAST, LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::options::integer_timeout_ms;
 use haypile_engine::scheduler::messages::ReplicationRequest;
-use haypile_replication::protocol::handshake::{Extras, Subscriber};
+use haypile_replication::protocol::handshake::{Extras, KEEPS_UNPREPARED, Subscriber};
 use haypile_replication::protocol::status::ReplicaStatus;
 
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
@@ -249,6 +249,9 @@ fn attach_replica(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientEr
         return Err(ClientError::fixed(
             "ERR this node has sorted sets in pages, which the replica cannot read: upgrade the replica",
         ));
+    }
+    if matches!(peer, Subscriber::Node { .. }) && !(4..args.len()).any(|at| args.is(at, KEEPS_UNPREPARED)) {
+        ctx.node.published.iter().for_each(|published| published.set_earlier_peers(true));
     }
     ctx.session.follower_extras = extras;
     if args.len() == 4 || args.len() > 4 && !args.get(3).is_empty() {

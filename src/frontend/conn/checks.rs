@@ -12,5 +12,5 @@ pub(super) fn before_sleep(core: &Core) {
     core.waits.check(&core.connections, &core.holding);
     core.forwarding.check();
     core.retries.check(&core.connections);
-    core.distributed.check(!core.tasks.is_empty());
+    core.distributed.check(!core.tasks.is_idle());
 }

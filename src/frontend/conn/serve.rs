@@ -85,6 +85,7 @@ impl Serving {
             supervisor::notify(supervisor::READY);
         }
         self.core.tasks.doorbell = Some(links.doorbells[usize::from(self.core.node.core.0)].clone());
+        self.core.tasks.spawn(super::nodes::distributed::unprepared::serve());
         loop {
             let mut stages = Stages::begin();
             self.ring.turn(&mut events).map_err(ring_failed)?;

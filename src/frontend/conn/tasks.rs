@@ -64,7 +64,7 @@ impl Tasks {
 
     #[inline]
     pub fn has_woken(&self) -> bool {
-        !self.all.is_empty() && !self.woken.1.is_empty()
+        !self.woken.1.is_empty()
     }
 
     /// The next task to poll. `polled` must follow.
@@ -100,8 +100,9 @@ impl Tasks {
         self.deadlines.first().is_some_and(|(first_ms, _)| *first_ms < monotonic_ms + IDLE_TICK_MS)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+    /// Whether there are none but the one that takes unprepared elements, which never ends.
+    pub fn is_idle(&self) -> bool {
+        self.all.len() <= 1
     }
 
     pub fn tick(&self, monotonic_ms: u64) {

@@ -25,7 +25,8 @@ use haypile_storage::store::View;
 use haypile_storage::store::effects::{Origin, SlotRange, SlotWide};
 use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{
-    Effect, KeyNames, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Visit, VisitRow, WholeTables,
+    Effect, KeyNames, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Unprepared, Visit, VisitRow,
+    WholeTables,
 };
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ impl Compute {
 
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
-        self.run_in_cluster(None, &KeyNames::new())
+        self.run_in_cluster(None, &KeyNames::new(), None)
     }
 
     /// As `run`. A script that turns out to write slots with different replicas has no effect, and runs again as a
@@ -96,13 +97,14 @@ impl Compute {
         self,
         copies: Option<&Copies>,
         undeclared: &KeyNames,
+        unprepared: Option<Arc<Unprepared>>,
     ) -> Result<Computed, OwnedCall> {
         let fits_turn = self.fits_turn();
         let Compute { call, mut fetched, scope, map, protocol } = self;
         let snapshots: Vec<ShardSnapshot> =
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
         let mut changes = OwnChanges::default();
-        changes.encoded = Some(Box::default());
+        (changes.encoded, changes.unprepared) = (Some(Box::default()), unprepared);
         let ran = if snapshots.is_empty() {
             run(&call, &mut FetchedSource::new(fetched), scope)
         } else if fits_turn {
@@ -141,7 +143,8 @@ impl Compute {
             works.entry(shard).or_default().1 = effects;
         }
         works.retain(|_, (tables, effects)| !tables.is_empty() || !effects.is_empty());
-        let mut works = encode_works(call.command.origin(), works);
+        let origin = changes.unprepared.and_then(|of| of.origin()).unwrap_or(call.command.origin());
+        let mut works = encode_works(origin, works);
         // A command that has failed has no work, whatever it has encoded.
         if let Some(elements) = changes.encoded.filter(|elements| elements.count > 0)
             && let Some((shard, work)) = works.pop()

@@ -33,6 +33,10 @@ pub enum CaptureMode {
     Rows,
 }
 
+/// Internal: with this option word a replica says that its compaction keeps unprepared elements.
+#[doc(hidden)]
+pub const KEEPS_UNPREPARED: &str = "unprepared";
+
 /// The optional messages that a replica accepts besides records and copies. Older versions accept none of
 /// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

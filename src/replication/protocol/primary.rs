@@ -265,6 +265,13 @@ impl Primary {
         self.openings = openings;
     }
 
+    /// Internal: whether the replica may have a version that knows no unprepared elements.
+    #[doc(hidden)]
+    pub fn set_earlier(&mut self, may_be: bool) {
+        let is_node = matches!(self.settings.peer, Subscriber::Node { .. });
+        self.streams.iter_mut().for_each(|stream| stream.is_to_earlier = may_be && is_node);
+    }
+
     /// Replaces the time in `Settings`.
     pub fn set_timeout(&mut self, timeout_ms: u64) {
         self.settings.timeout_ms = timeout_ms;

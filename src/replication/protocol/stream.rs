@@ -106,6 +106,8 @@ pub(super) struct Stream {
     placement: Placement,
     /// Only records of these slots are sent. None: all.
     slots: Option<Arc<TableSlots>>,
+    /// The replica could lose unprepared elements, so their slots are copied instead.
+    pub is_to_earlier: bool,
     pub phase: Phase,
     /// All records from this LSN on are considered for sending.
     flows_from: Lsn,
@@ -151,6 +153,7 @@ impl Stream {
             shard,
             placement,
             slots: None,
+            is_to_earlier: false,
             phase: Phase::AwaitingPositions,
             flows_from: Lsn::ZERO,
             next: Lsn::ZERO,
@@ -392,7 +395,10 @@ impl Stream {
     /// The record with only those touches that the replica lacks.
     fn lacking(&mut self, record: LogRecord, with_participants: bool) -> Result<Record, Vec<DivergedSlot>> {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
-        let copied = origin(&body) == Some(Origin::COPY);
+        let copied = match origin(&body) {
+            Some(Origin::UNPREPARED | Origin::LARGE_VALUE) => self.is_to_earlier,
+            origin => origin == Some(Origin::COPY),
+        };
         let all = touches.len();
         touches.retain(|touch| self.placement.shard_of(touch.slot) == self.shard);
         if let Some(slots) = &self.slots {

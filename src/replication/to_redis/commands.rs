@@ -88,6 +88,9 @@ impl Translator {
         out: &mut CommandBuffer,
     ) -> Result<Vec<OwnedKey>, TranslateError> {
         let Record { origin, operations, indexes, is_whole } = record;
+        if origin == Origin::UNPREPARED {
+            return Ok(Vec::new());
+        }
         let effects = self.wide(without_pages(origin, operations)?, is_whole, out)?;
         let mut need_full_value = Vec::new();
         for changes in by_key(effects) {
@@ -198,6 +201,9 @@ impl Translator {
             }
             Some(Some(row)) => row,
         };
+        if origin == Origin::LARGE_VALUE && row.version().is_some_and(Version::is_unprepared) {
+            return Err(Stop::Cold);
+        }
         match &row.body {
             Body::Inline(_) => {
                 self.forget(&changes.key);

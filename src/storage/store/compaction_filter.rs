@@ -3,11 +3,11 @@
 //!
 //! The filter decides only by rows that are flushed. If it trusted a newer row in a memtable, a crash could
 //! bring the old row back without its elements. For this to be correct, an element may be flushed before its
-//! row only under a pin. The filter never reads the clock, because expiry is a logged deletion.
+//! row only under a pin or a marker (`tx/unprepared.rs`). The filter never reads the clock, because expiry is a logged deletion.
 
 use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
-use super::lookup::is_past;
+use super::lookup::{has_marker, is_past};
 use super::memtable::Memtable;
 use super::pins::Pins;
 use super::row::Version;
@@ -106,10 +106,10 @@ impl FilterState {
         self.ingesting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the files may have elements of this key that are newer than its row.
+    /// Whether the files may have elements of this key that are newer than its row or its marker.
     fn awaits_row(&self, generation: Generation, name: &[u8]) -> bool {
-        let has_row = |memtable: &Arc<Memtable>| memtable.row(generation, name).is_some();
-        self.ingesting().iter().any(|memtable| memtable.as_ref().is_none_or(has_row))
+        let has_key = |memtable: &Arc<Memtable>| memtable.lsn(generation, name).is_some();
+        self.ingesting().iter().any(|memtable| memtable.as_ref().is_none_or(has_key))
     }
 
     /// Whether an element of this row and version is garbage that no pin keeps.
@@ -120,7 +120,9 @@ impl FilterState {
             let before = self.pins.all();
             let mut read = ReadOptions::default();
             read.fill_cache(false);
-            is_past(db, &read, row, version)
+            // The same holds for a marker, which goes only after the row is there.
+            !(version.is_unprepared() && has_marker(db, row, version))
+                && is_past(db, &read, row, version)
                 && before.iter().chain(&self.pins.all()).all(|pin| pin.allows_removal(row, version, element))
         })
     }

@@ -24,7 +24,8 @@ use super::row::Row;
 use super::scan::View;
 use super::slots::{SlotCounts, SlotEntry};
 use super::system_rows::SystemRows;
-use super::{DIRECTORY_FORMAT, FORMAT_WITH_PAGES, SharedMemory, StoreError, StoreOptions};
+use super::transaction_records::Marker;
+use super::{DIRECTORY_FORMAT, FORMAT_MAX, SharedMemory, StoreError, StoreOptions, WITH_MARKERS, WITH_PAGES};
 use bytes::Bytes;
 use haypile_base::metrics::shard::FileStats;
 use haypile_base::paging;
@@ -319,9 +320,13 @@ impl Store {
     fn check_format(&self, dir: &Path) -> Result<(), StoreError> {
         let dir = || dir.display().to_string();
         match self.open.system_u32(&system::FORMAT)? {
-            Some(DIRECTORY_FORMAT) => Ok(()),
-            Some(FORMAT_WITH_PAGES) => {
-                paging::note_stored();
+            Some(found @ DIRECTORY_FORMAT..=FORMAT_MAX) => {
+                if (found - DIRECTORY_FORMAT) & WITH_PAGES != 0 {
+                    paging::note_stored();
+                }
+                if (found - DIRECTORY_FORMAT) & WITH_MARKERS != 0 {
+                    Marker::note_stored();
+                }
                 Ok(())
             }
             Some(found) => Err(StoreError::Newer { dir: dir(), found }),

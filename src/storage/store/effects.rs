@@ -5,7 +5,7 @@
 
 use super::key::{Generation, NAME_MAX_BYTES};
 use super::row::{Row, Version};
-use super::tx::{Change, Effect};
+use super::tx::{Change, Effect, Unprepared};
 use super::varint;
 use bytes::{Buf, Bytes};
 use haypile_base::slot::{Slot, TableId};
@@ -37,6 +37,19 @@ impl Origin {
     pub const EVICTION: Origin = Origin(13);
     pub const JSON: Origin = Origin(14);
     pub const BLOOM: Origin = Origin(15);
+    /// Internal: elements of a large value that no row refers to yet.
+    #[doc(hidden)]
+    pub const UNPREPARED: Origin = Origin(16);
+    /// Internal: the command that has written such elements commits.
+    #[doc(hidden)]
+    pub const LARGE_VALUE: Origin = Origin(17);
+}
+
+impl Unprepared {
+    /// The origin of the command's record, if it is not the usual one.
+    pub fn origin(&self) -> Option<Origin> {
+        self.has_written().then_some(Origin::LARGE_VALUE)
+    }
 }
 
 /// Slots from `first` to `last`, both included.

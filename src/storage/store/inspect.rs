@@ -13,7 +13,7 @@ use super::lookup::slot_entries;
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
-use super::{FORMAT_WITH_PAGES, SharedMemory, StoreError, StoreOptions};
+use super::{FORMAT_MAX, SharedMemory, StoreError, StoreOptions};
 use bytes::Bytes;
 use haypile_base::slot::ShardId;
 use rocksdb::{DB, LogLevel, ReadOptions};
@@ -102,7 +102,7 @@ impl Inspected {
             }
         };
         let format = number(&system::FORMAT)?.unwrap_or(0) as u32;
-        if format > FORMAT_WITH_PAGES {
+        if format > FORMAT_MAX {
             return Err(StoreError::Newer { dir: self.db.path().display().to_string(), found: format });
         }
         let persisted_lsn = number(&system::PERSISTED_LSN)?.unwrap_or(0);

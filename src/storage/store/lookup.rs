@@ -3,9 +3,12 @@
 use super::StoreError;
 use super::damage::lost::Lost;
 use super::families::Database;
-use super::key::{ElementKey, Family, Generation, Key, is_piece, prefix, split_element_key, system};
+use super::key::{
+    ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_element_key, split_row_key, system,
+};
 use super::row::{Row, Version};
 use super::slots::SlotEntry;
+use super::transaction_records::{BEHIND_PREFIX, Marker, PREFIX, is_marker_of};
 use bytes::Bytes;
 use haypile_base::value::copied;
 use rocksdb::{DB, DBPinnableSlice, ErrorKind, ReadOptions, ReadTier};
@@ -105,11 +108,31 @@ pub(super) fn slot_entries(db: &DB) -> Result<Vec<SlotEntry>, StoreError> {
 }
 
 /// Whether the row shows that elements of this version are garbage: it is gone, holds its value inline, or
-/// refers to a later version. Returns false if the row cannot be read.
+/// refers to a later version. For unprepared elements any other version counts, and `has_marker` must be asked first.
+/// Returns false if the row cannot be read.
 pub(super) fn is_past(db: &Database, read: &ReadOptions, row: &Key, version: Version) -> bool {
     match get_row(db, &db.lost.get(), read, row) {
         Ok(Cached::Absent) => true,
+        Ok(Cached::Found(row)) if version.is_unprepared() => row.version() != Some(version),
         Ok(Cached::Found(row)) => row.version().is_none_or(|current| version < current),
         Ok(Cached::Miss) | Err(_) => false,
     }
+}
+
+/// Whether a marker keeps this version of the key with this row. Returns true if that cannot be read.
+pub(super) fn has_marker(db: &Database, row: &Key, version: Version) -> bool {
+    let Some((generation, name)) = split_row_key(row) else { return true };
+    let mut read = ReadOptions::default();
+    read.fill_cache(false);
+    read.set_iterate_upper_bound(row_key(generation, BEHIND_PREFIX).to_vec());
+    let mut rows = db.raw_iterator_cf_opt(db.family(Family::Row), read);
+    rows.seek(row_key(generation, PREFIX));
+    while let Some((key, value)) = rows.item() {
+        if let Some((_, record)) = split_row_key(key).filter(|(_, record)| is_marker_of(record, name)) {
+            let Ok(row) = Row::decode(&copied(value)) else { return true };
+            return Marker::of(record, &row).is_none_or(|of| of.key != name || of.index <= version.index());
+        }
+        rows.next();
+    }
+    rows.status().is_err() || db.lost.get().meets(generation)
 }

@@ -101,15 +101,17 @@ pub use system_rows::SystemRows;
 
 /// Version of a new store's directory as a whole. See FORMAT.md.
 pub const DIRECTORY_FORMAT: u32 = 1;
-/// That of a store whose node has had sorted sets in pages. A higher one is refused.
-const FORMAT_WITH_PAGES: u32 = 2;
+/// Added to it if the store's node has had sorted sets in pages, and markers of unprepared elements.
+const WITH_PAGES: u32 = 1;
+const WITH_MARKERS: u32 = 2;
+const FORMAT_MAX: u32 = DIRECTORY_FORMAT + WITH_PAGES + WITH_MARKERS;
 
 /// Why a store operation failed. Never caused by a client's mistake.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("{doing}: {cause}")]
     RocksDb { doing: &'static str, cause: String },
-    #[error("the store in {dir} has format {found}; this program knows up to {FORMAT_WITH_PAGES}")]
+    #[error("the store in {dir} has format {found}; this program knows up to {FORMAT_MAX}")]
     Newer { dir: String, found: u32 },
     #[error("{dir} holds a RocksDB database that is not a store of this program")]
     Foreign { dir: String },

@@ -81,6 +81,24 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
+impl Version {
+    /// The bit of the counter that is set if the elements were logged before their row.
+    pub(super) const UNPREPARED: u64 = 1 << 15;
+
+    /// Internal: see `tx/unprepared.rs`. A command that makes very many values of one key reaches such versions too.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_unprepared(self) -> bool {
+        self.0 & Version::UNPREPARED != 0
+    }
+
+    /// Internal: the slot's next index when the command began.
+    #[doc(hidden)]
+    pub fn index(self) -> u64 {
+        self.0 >> u16::BITS
+    }
+}
+
 /// Where a row's value is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {

@@ -14,6 +14,7 @@ use super::memtable::KeyName;
 use super::options::block_bytes;
 use super::row::{Row, Version};
 use super::scan::{Due, RowItem, Step, View};
+use super::transaction_records::is_marker;
 use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
 use rocksdb::ReadTier;
 
@@ -175,7 +176,7 @@ impl Files {
             && let Step::Item(due) = index.next()?
         {
             let entry = || (due.expire_ms, due.incarnation, KeyName::from_slice(due.name));
-            if generations.binary_search(&due.incarnation).is_ok() {
+            if generations.binary_search(&due.incarnation).is_ok() && !is_marker(due.name) {
                 eligible += 1;
                 if picked.len() < INDEX_ROWS {
                     picked.push(entry());

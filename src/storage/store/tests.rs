@@ -535,6 +535,39 @@ fn a_flush_keeps_garbage_only_for_readers_that_have_yet_to_begin() {
 }
 
 #[test]
+fn a_file_that_is_damaged_before_its_ingestion_is_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut filled = TestStore::open(dir.path());
+    put_long(&mut filled, b"long", 1 << 16, 50);
+    let sealed = frozen(std::mem::take(&mut filled.memtable), SystemRows::new(1, 1));
+    let files = filled.store.flush_job(100, sealed).run().unwrap();
+    let rows = dir.path().join("copies/memtable-100.default");
+    std::fs::write(&rows, vec![0; rows.metadata().unwrap().len() as usize]).unwrap();
+    let ingested = filled.store.ingest_job(files, Vec::new()).run().unwrap();
+    assert!(matches!(ingested, Ingested::All { .. }));
+    compact(&filled.store);
+    assert_eq!(element_count(&filled.store, b"long", 1 << 16, 50), 50);
+}
+
+#[test]
+fn a_marker_keeps_the_values_of_its_own_command_only() {
+    use transaction_records::{Marker, marker_of};
+    let dir = tempfile::tempdir().unwrap();
+    let mut filled = TestStore::open(dir.path());
+    let versions = [3, 5, 7].map(|index| index << 16 | Version::UNPREPARED);
+    versions.iter().for_each(|version| put_long(&mut filled, b"long", *version, 50));
+    filled.put(ONE, b"long", pieces(versions[1], 50));
+    let name = marker_of(haypile_base::slot::SlotHash::Crc16, haypile_base::slot::Slot(0), b"long");
+    filled.put(ONE, &name, Marker { index: 7, key: b"long" }.row(1));
+    for (lsn, left) in [(1, [0, 50, 50]), (2, [0, 50, 0])] {
+        filled.flush(lsn);
+        compact(&filled.store);
+        assert_eq!(versions.map(|version| element_count(&filled.store, b"long", version, 50)), left);
+        filled.delete(ONE, &name);
+    }
+}
+
+#[test]
 fn erasing_takes_one_generation() {
     let dir = tempfile::tempdir().unwrap();
     let mut filled = TestStore::open(dir.path());
@@ -607,11 +640,11 @@ fn strange_directories_are_refused() {
         let mut write = rocksdb::WriteOptions::default();
         write.disable_wal(true);
         let key = key::row_key(Generation::SYSTEM, &key::system::FORMAT);
-        db.put_opt(&key, (FORMAT_WITH_PAGES + 1).to_be_bytes(), &write).unwrap();
+        db.put_opt(&key, (FORMAT_MAX + 1).to_be_bytes(), &write).unwrap();
         db.flush().unwrap();
     }
     let newer = Store::open(dir.path(), &options(), &shared()).err().expect("refused").to_string();
-    assert!(newer.contains("has format 3") && newer.contains("knows up to 2"), "{newer}");
+    assert!(newer.contains("has format 5") && newer.contains("knows up to 4"), "{newer}");
 
     let dir = tempfile::tempdir().unwrap();
     rocksdb::DB::open_default(dir.path()).unwrap().put(b"key", b"value").unwrap();

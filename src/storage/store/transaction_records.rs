@@ -1,9 +1,12 @@
 //! The prepare records and decisions of distributed transactions. They are string rows under reserved names, so they are
 //! replicated, moved and backed up with their slot like any key, but no scan of keys shows them. FORMAT.md, "Records of
-//! distributed transactions", has the layout.
+//! distributed transactions", has the layout. The markers of unprepared elements are such rows too.
 
+use super::row::{Body, Row};
 use bytes::Bytes;
 use haypile_base::slot::{Slot, SlotHash};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const PREFIX: &[u8; 10] = b"\xff\xfehaypile{";
 pub(super) const BEHIND_PREFIX: &[u8; 10] = b"\xff\xfehaypile|";
@@ -13,11 +16,59 @@ const NAME_BYTES: usize = PREFIX.len() + TAG_BYTES + 1 + size_of::<u64>() + size
 /// A record that is longer than a row has several parts. These are the numbers of the first ones.
 pub const PREPARE: u16 = 0;
 pub const DECISION: u16 = 1 << 15;
+const MARKER: u16 = u16::MAX;
 
 /// Whether this is the name of a prepare record or a decision.
 #[inline]
 pub fn is_record(name: &[u8]) -> bool {
     name.len() == NAME_BYTES && name.starts_with(PREFIX)
+}
+
+/// Internal: whether this row keeps the unprepared elements of a key. See `Marker`.
+#[doc(hidden)]
+#[inline]
+pub fn is_marker(name: &[u8]) -> bool {
+    is_record(name) && name.ends_with(&MARKER.to_be_bytes())
+}
+
+/// Internal: the value of a marker.
+#[doc(hidden)]
+pub struct Marker<'r> {
+    /// The upper 48 bits of the versions that it keeps. A later command on the key replaces the marker, so that the
+    /// values of earlier ones can go.
+    pub index: u64,
+    pub key: &'r [u8],
+}
+
+impl Marker<'_> {
+    pub fn of<'r>(name: &[u8], row: &'r Row) -> Option<Marker<'r>> {
+        let Body::Inline(value) = &row.body else { return None };
+        let (index, key) = value.split_first_chunk().filter(|_| is_marker(name))?;
+        Some(Marker { index: u64::from_be_bytes(*index), key })
+    }
+
+    pub(super) fn row(&self, now_ms: u64) -> Row {
+        Row { expire_ms: Some(now_ms.max(1)), ..Row::string([&self.index.to_be_bytes(), self.key].concat()) }
+    }
+
+    /// Earlier releases would remove the elements that a marker keeps, so the stores get a format that they refuse.
+    pub fn note_stored() {
+        HAS_STORED_MARKER.store(true, Relaxed);
+    }
+}
+
+static HAS_STORED_MARKER: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn has_stored_marker() -> bool {
+    HAS_STORED_MARKER.load(Relaxed)
+}
+
+pub(super) fn marker_of(hash: SlotHash, slot: Slot, key: &[u8]) -> Bytes {
+    RecordNames::default().name(hash, slot, xxh3_64(key), MARKER)
+}
+
+pub(super) fn is_marker_of(name: &[u8], key: &[u8]) -> bool {
+    parse_name(name) == Some((xxh3_64(key), MARKER))
 }
 
 /// The id of the transaction and the part number in the name of a record.

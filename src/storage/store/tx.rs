@@ -30,6 +30,7 @@ mod tables;
 pub mod testing;
 mod together;
 mod undeclared;
+mod unprepared;
 pub use changes::{EncodedElements, OwnChanges, Savepoint};
 pub use located::Located;
 pub use overlay::overlaid;
@@ -38,6 +39,8 @@ use tables::Tables;
 pub use tables::WholeTables;
 pub use undeclared::KeyNames;
 use undeclared::Undeclared;
+#[doc(hidden)]
+pub use unprepared::{NewValue, ReadSource, Unprepared, UnpreparedLog};
 
 /// A scanned element counts as one more step for each this many bytes, so that a turn is not spent on copying
 /// values.
@@ -336,7 +339,11 @@ impl<'s> Tx<'s> {
                 return Ok(None);
             }
         }
-        self.stored(key).map_or(Ok(None), |key| self.source.element(key, version, sub))
+        let Some(key) = self.stored(key) else { return Ok(None) };
+        match self.changes.unprepared.as_ref().filter(|_| version.is_unprepared()) {
+            Some(own) => own.element(self.source, key, version, sub),
+            None => self.source.element(key, version, sub),
+        }
     }
 
     /// None unless the caller takes encoded elements, and no later command of a program could read them.
@@ -367,14 +374,13 @@ impl<'s> Tx<'s> {
             has_half_left = is_short && !has_half_left;
             if *steps > steps_max { Err(Stop::Long) } else { visit(sub, value) }
         };
-        let Some(life) = life.filter(|_| subs.from < subs.to) else {
-            return if is_new { Ok(()) } else { self.source.scan(key, version, subs, &mut counted) };
+        let (source, unprepared) = (&mut *self.source, &self.changes.unprepared);
+        let mut below = |subs: &Subs, visit: &mut Visit<'_>| match unprepared {
+            _ if is_new => Ok(()),
+            Some(own) if version.is_unprepared() => own.scan(source, key, version, subs, visit),
+            _ => source.scan(key, version, subs, visit),
         };
-        let source = &mut self.source;
-        let mut below = |subs: &Subs, visit: &mut Visit<'_>| match is_new {
-            true => Ok(()),
-            false => source.scan(key, version, subs, visit),
-        };
+        let Some(life) = life.filter(|_| subs.from < subs.to) else { return below(subs, &mut counted) };
         scan::with_own(&mut self.changes.elements, life, subs, &mut below, &mut counted)
     }
 

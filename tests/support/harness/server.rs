@@ -320,6 +320,11 @@ impl Server {
         self.memory_bytes("VmHWM:")
     }
 
+    /// That without the pages of the program, which are 57 MiB in the dev profile and which the kernel can drop.
+    pub fn peak_data_bytes(&self) -> u64 {
+        self.peak_resident_bytes() - self.memory_bytes("RssFile:")
+    }
+
     fn memory_bytes(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it is running");
         let line = status.lines().find(|line| line.starts_with(field)).expect("every process has it");

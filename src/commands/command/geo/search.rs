@@ -7,7 +7,9 @@ use crate::command::answer::allow;
 use crate::command::options::int;
 use crate::command::{KeyArg, KeyArgs};
 use crate::types::geo::{self, Area, Position, Shape};
+use crate::types::sorter::Sorter;
 use crate::types::zset::SortedSet;
+use crate::types::zset::builder::Builder;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -261,17 +263,17 @@ impl<'a> Search<'a> {
         found.truncate(self.count.unwrap_or(usize::MAX));
     }
 
-    fn run(&self, tx: &mut Tx<'_>, set: &SortedSet<'_>, area: &Area) -> Result<Vec<Found>, Stop> {
-        // Only the best `limit` members are kept while searching, so that memory stays bounded.
-        const HELD_MIN: usize = 1024;
-        let limit = self.count.unwrap_or(usize::MAX);
-        let (enough, held_max) = match self.any {
-            true => (limit, usize::MAX),
-            false => (usize::MAX, limit.saturating_mul(2).max(HELD_MIN)),
-        };
-        let mut found = Vec::new();
+    /// Calls `visit` with each member in the area, its score and its distance, until ANY has enough.
+    fn visit(
+        &self,
+        tx: &mut Tx<'_>,
+        set: &SortedSet<'_>,
+        area: &Area,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        let mut left = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         for range in area.scores() {
-            if found.len() >= enough {
+            if left == 0 {
                 break;
             }
             within(tx, set, &range, &mut |member, score| {
@@ -279,16 +281,61 @@ impl<'a> Search<'a> {
                 if (self.vertices.is_empty() || geo::encloses(&self.vertices, place))
                     && let Some(distance_m) = area.distance_m(place)
                 {
-                    found.push(Found { member: member.to_vec(), score, distance_m });
+                    visit(member, score, distance_m)?;
+                    left -= 1;
                 }
-                if found.len() >= held_max {
-                    self.sort_and_truncate(&mut found);
-                }
-                Ok(found.len() < enough)
+                Ok(left > 0)
             })?;
         }
+        Ok(())
+    }
+
+    fn run(&self, tx: &mut Tx<'_>, set: &SortedSet<'_>, area: &Area) -> Result<Vec<Found>, Stop> {
+        // Only the best COUNT members are kept while searching, so that memory stays bounded.
+        let held_max = self.count.unwrap_or(usize::MAX).saturating_mul(2).max(HELD_MIN);
+        let mut found = Vec::new();
+        self.visit(tx, set, area, &mut |member, score, distance_m| {
+            found.push(Found { member: member.to_vec(), score, distance_m });
+            if found.len() >= held_max {
+                self.sort_and_truncate(&mut found);
+            }
+            Ok(())
+        })?;
         self.sort_and_truncate(&mut found);
         Ok(found)
+    }
+
+    /// As `run`, in no order, for a result that may be larger than memory.
+    fn keep(
+        &self,
+        tx: &mut Tx<'_>,
+        set: &SortedSet<'_>,
+        area: &Area,
+        keep: &mut Visit<'_>,
+    ) -> Result<(), Stop> {
+        let Some(mut left) = self.count.filter(|_| !self.any) else { return self.visit(tx, set, area, keep) };
+        if left <= HELD_MIN {
+            return self
+                .run(tx, set, area)?
+                .iter()
+                .try_for_each(|of| keep(&of.member, of.score, of.distance_m));
+        }
+        // The bits of numbers that are not negative sort as these do.
+        let flip = if self.order() == Some(Order::Descending) { u64::MAX } else { 0 };
+        let mut sorter = Sorter::new(tx);
+        self.visit(tx, set, area, &mut |member, score, distance_m| {
+            sorter
+                .push(&(distance_m.to_bits() ^ flip).to_be_bytes(), &[&score.to_be_bytes(), member].concat())
+        })?;
+        sorter.finish(&mut |distance, value| {
+            let (Some(distance), Some((score, member))) = (distance.first_chunk(), value.split_first_chunk())
+            else {
+                unreachable!("it is as it was pushed")
+            };
+            let Some(fewer) = left.checked_sub(1) else { return Ok(()) };
+            left = fewer;
+            keep(member, f64::from_be_bytes(*score), f64::from_bits(u64::from_be_bytes(*distance) ^ flip))
+        })
     }
 
     fn reply(&self, found: Found, unit_m: f64) -> Reply {
@@ -318,6 +365,10 @@ fn count(arg: &[u8]) -> Result<usize, ClientError> {
     }
 }
 
+const HELD_MIN: usize = 1024;
+
+type Visit<'v> = dyn FnMut(&[u8], f64, f64) -> Result<(), Stop> + 'v;
+
 /// A member within the search area.
 struct Found {
     member: Vec<u8>,
@@ -334,26 +385,25 @@ pub(super) fn search(tx: &mut Tx<'_>, args: &Args<'_>, form: Form) -> Result<Rep
         let found = position_of(tx, set.as_ref(), member)?;
         if set.is_some() && found.is_none() { Err(missing.into()) } else { Ok(found) }
     })?;
-    let (found, unit_m) = match (&set, search.area()) {
-        (Some(set), Some(area)) => (search.run(tx, set, &area)?, area.unit_m),
-        _ => (Vec::new(), 1.0),
-    };
+    let searched = set.as_ref().zip(search.area());
     let Some(store) = search.store else {
+        let Some((set, area)) = searched else { return Ok(Reply::Array(Vec::new())) };
+        let found = search.run(tx, set, &area)?;
         allow(tx, found.len() as u64)?;
-        return Ok(Reply::Array(found.into_iter().map(|found| search.reply(found, unit_m)).collect()));
+        return Ok(Reply::Array(found.into_iter().map(|found| search.reply(found, area.unit_m)).collect()));
     };
-    let kept = |found: Found| {
-        let score = if store.distances { found.distance_m / unit_m } else { found.score };
-        (found.member, score)
-    };
-    let members: Vec<_> = found.into_iter().map(kept).collect();
-    let count = members.len() as i64;
     let to = tx.key(store.name);
     tx.note_misses(false);
-    SortedSet::replace(tx, to, &members)?;
+    let mut result = Builder::new(tx, to);
+    if let Some((set, area)) = searched {
+        search.keep(tx, set, &area, &mut |member, score, distance_m| {
+            result.add(member, if store.distances { distance_m / area.unit_m } else { score })
+        })?;
+    }
+    let count = result.finish(tx)?;
     let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
     tx.notify_stored(Classes::SORTED_SET, event, to, count > 0);
-    Ok(Reply::Int(count))
+    Ok(Reply::count(count))
 }
 
 /// Parses radius and unit from the arguments at `at`.

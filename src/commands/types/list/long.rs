@@ -20,8 +20,8 @@ const TAG: u8 = 1;
 const TAG_BUCKET: u8 = 3;
 /// The order of a list's first chunk, and the distance between chunks that are added at an end. The gap can be
 /// halved twenty times by chunks that are inserted between two others.
-const ORDER_START: u64 = 1 << 63;
-const ORDER_GAP: u64 = 1 << 20;
+pub(super) const ORDER_START: u64 = 1 << 63;
+pub(super) const ORDER_GAP: u64 = 1 << 20;
 
 /// A list in chunks. It may be empty only after its last item was removed.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use haypile_storage::store::row::{Body, Extra, PAGE_HAS_PENDING, Version};
 use haypile_storage::store::tx::{KeyRef, Sub, Tx};
 
 /// A change writes the index and up to two pages. Within these bounds, that is about as much as the row of a small set.
-const MEMBERS_MAX: usize = 1024;
+pub(super) const MEMBERS_MAX: usize = 1024;
 const MEMBER_MAX_BYTES: usize = 256;
 const INDEX_MAX_BYTES: usize = 4 << 10;
 const PAGE_MEMBERS_MAX: usize = 48;

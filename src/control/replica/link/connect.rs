@@ -6,7 +6,7 @@ use crate::redis::from_redis;
 use haypile_io::peer::PeerNode;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::PROTOCOL;
-use haypile_replication::protocol::handshake::{RECOVERS, Subscriber};
+use haypile_replication::protocol::handshake::{KEEPS_UNPREPARED, RECOVERS, Subscriber};
 
 pub(super) type Attempt = Result<Greeted, NoLink>;
 
@@ -47,7 +47,11 @@ pub(super) async fn request_replication(
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
     let mut words = vec!["HAYPILE-FOLLOW", &protocol, &own, ip, "together"];
     words.extend(wants_side_messages.then_some("news"));
-    let newer: &[&str] = if cores.published.is_loading() { &["pages", RECOVERS] } else { &["pages"] };
+    let newer: &[&str] = if cores.published.is_loading() {
+        &["pages", KEEPS_UNPREPARED, RECOVERS]
+    } else {
+        &["pages", KEEPS_UNPREPARED]
+    };
     let mut said = primary.ask(&[&words[..], newer].concat()).await?;
     if said.as_ref().is_err_and(|why| why == "ERR syntax error") {
         // The first versions with extras refuse those that they do not know.

@@ -17,6 +17,7 @@ use haypile_base::limits::{self, EXPIRE_BATCH, EXPIRE_READ_BATCH};
 use haypile_base::slot::TableId;
 use haypile_base::sometimes;
 use haypile_storage::store::effects::Origin;
+use haypile_storage::store::transaction_records::{Marker, is_marker};
 use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{FetchedValue, StoreError, Wanted};
 
@@ -288,12 +289,20 @@ impl Expiry {
             return Due::Retry;
         }
         match shard.data.peek_due_row(key.incarnation, &key.name, fetched, now_ms) {
+            Some(Some(row))
+                if Marker::of(&key.name, &row)
+                    .is_some_and(|of| shard.latches.blocks(table, &Bytes::copy_from_slice(of.key), true)) =>
+            {
+                Due::Retry
+            }
             Some(Some(row)) if row.expire_ms == Some(key.expire_ms) && row.expired(until_ms(context)) => {
                 let (change, name) = (Change::Delete, key.name.clone());
                 let effect = Effect { table, slot, name: name.into(), change, existed: Some(true) };
                 let lsn = shard.join(&[effect], Origin::EXPIRY, now_ms);
                 let lsn = consistency::of_expired(table, lsn, shard, context);
-                context.note_expired(shard.id, table, &key.name, lsn);
+                if !is_marker(&key.name) {
+                    context.note_expired(shard.id, table, &key.name, lsn);
+                }
                 Due::Expired
             }
             Some(Some(row)) if row.field_expire_ms == Some(key.expire_ms) => {

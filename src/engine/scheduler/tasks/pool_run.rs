@@ -17,7 +17,7 @@ use haypile_base::slot::TableId;
 use haypile_commands::command::Group;
 use haypile_commands::command::execute::Executed;
 use haypile_io::runtime::priority::give_way;
-use haypile_storage::store::tx::{OwnChanges, Scope, Sink};
+use haypile_storage::store::tx::{OwnChanges, Scope, Sink, Unprepared};
 use haypile_storage::store::{Reader, View};
 use std::sync::Arc;
 
@@ -38,6 +38,7 @@ pub struct PoolRun {
     /// Some if the reply may be sent while it is being made. The guard is held until the reply is complete.
     long_reply: Option<ReaderGuard>,
     meter: Meter,
+    unprepared: Option<Arc<Unprepared>>,
 }
 
 impl PoolRun {
@@ -52,11 +53,11 @@ impl PoolRun {
             let keys: Vec<_> = borrowed.key_names().into_iter().map(placed).collect();
             reader_of(&shard.data, &slots, &keys)
         };
-        PoolRun { reader, slots, call, scope, long_reply, meter: Meter::default() }
+        PoolRun { reader, slots, call, scope, long_reply, meter: Meter::default(), unprepared: None }
     }
 
-    pub(super) fn metered(self, meter: Meter) -> PoolRun {
-        PoolRun { meter, ..self }
+    pub(super) fn with(self, meter: Meter, unprepared: Option<Arc<Unprepared>>) -> PoolRun {
+        PoolRun { meter, unprepared, ..self }
     }
 
     pub fn run(mut self) -> Outcome {
@@ -65,7 +66,7 @@ impl PoolRun {
         let (call, mut done) = match self.long_reply.take() {
             Some(held) => self.run_offering(call, held),
             None => {
-                changes.encoded = Some(Box::default());
+                (changes.encoded, changes.unprepared) = (Some(Box::default()), self.unprepared.take());
                 let run = |view: &View<'_>| self.on_snapshot_into(view, &call, &mut Sink::Hold, &mut changes);
                 let done = self.reader.with_snapshot(run);
                 (call, done)
@@ -73,10 +74,15 @@ impl PoolRun {
         };
         // A command that has failed has no effects, whatever it has encoded.
         let elements = changes.encoded.filter(|_| !done.effects.is_empty()).unwrap_or_default();
-        let large = (elements.count > 0 || is_large(&done.effects)).then(|| {
+        let origin = changes.unprepared.and_then(|of| of.origin()).filter(|_| !done.effects.is_empty());
+        let large = (elements.count > 0 || origin.is_some() || is_large(&done.effects)).then(|| {
             let effects = std::mem::take(&mut done.effects);
-            Encoded::new(call.command.origin(), &Work { tables: &[], effects: &effects }, &[])
-                .after(*elements)
+            Encoded::new(
+                origin.unwrap_or(call.command.origin()),
+                &Work { tables: &[], effects: &effects },
+                &[],
+            )
+            .after(*elements)
         });
         Outcome { call, done, large }
     }

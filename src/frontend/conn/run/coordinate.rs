@@ -487,9 +487,12 @@ impl Core {
                     true => context.recorders.meter_on_core(&compute.call.call()),
                     false => context.recorders.meter_of_job(&compute.call.call()),
                 };
+                let unprepared = (compute.scope.steps_max == u32::MAX)
+                    .then(|| context.unprepared(&compute.call.call(), running.transaction.followed))
+                    .flatten();
                 let run = move || Message::Computed {
                     number,
-                    computed: meter.run(|| compute.run_in_cluster(copies.as_ref(), &undeclared)),
+                    computed: meter.run(|| compute.run_in_cluster(copies.as_ref(), &undeclared, unprepared)),
                 };
                 if fits_turn {
                     context.send(to, run());

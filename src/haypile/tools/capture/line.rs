@@ -161,7 +161,7 @@ fn copy_line((table, slot): SlotName, parts: EntryParts<'_>, value: &[u8], value
 
 /// The name of a number in `store::effects::Origin`. A number without a name was written by a later version.
 fn origin(number: u8) -> Value {
-    const NAMES: [&str; 15] = [
+    const NAMES: [&str; 17] = [
         "string",
         "generic",
         "server",
@@ -177,6 +177,8 @@ fn origin(number: u8) -> Value {
         "eviction",
         "json",
         "bloom",
+        "unprepared",
+        "large_value",
     ];
     NAMES.get(usize::from(number).wrapping_sub(1)).map_or(json!(number), |name| json!(name))
 }

@@ -71,11 +71,11 @@ impl Versions {
     }
 
     /// Removes the versions that are no longer needed after a record has written the row. Versions written by
-    /// the same record stay, since it may write the row again (`MSET k a k b`).
+    /// the same record stay, since it may write the row again (`MSET k a k b`), and so do unprepared ones.
     fn take_unnamed(&mut self, named: Option<Version>, lsn: u64) -> Vec<WrittenVersion> {
         let (mut gone, mut at) = (Vec::new(), self.staying);
         while let Some(of) = self.all.get(at) {
-            if of.deletes || of.lsn == lsn || Some(of.version) == named {
+            if of.deletes || of.lsn == lsn || of.version.is_unprepared() || Some(of.version) == named {
                 at += 1;
             } else {
                 gone.push(self.all.remove(at));
@@ -184,7 +184,7 @@ impl Written {
         let Some(versions) = &mut self.elements else { return };
         if let Ok(at) = versions.find(version) {
             let of = &mut versions.all[at];
-            of.is_complete = of.all_new && of.lsn == self.lsn;
+            of.is_complete = of.all_new && of.lsn == self.lsn && !version.is_unprepared();
         }
     }
 }

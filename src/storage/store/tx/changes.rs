@@ -6,13 +6,14 @@
 use super::by_key::{ByKey, OfKey};
 use super::gaps::ElementId;
 use super::own::{OwnElement, OwnElements};
-use super::{Change, Effect, KeyRef, Sub};
+use super::{Change, Effect, KeyRef, Sub, Unprepared};
 use crate::store::row::Version;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::value::Blob;
 use rustc_hash::FxHashMap;
+use std::sync::Arc;
 
 /// The changes that a running command has made. A caller that runs many commands reuses one value for all of
 /// them, to avoid allocations.
@@ -29,6 +30,9 @@ pub struct OwnChanges {
     since: Vec<UndoLog>,
     /// Set by a caller that logs them, if the command succeeds.
     pub encoded: Option<Box<EncodedElements>>,
+    /// Internal: set by a caller that has latched the keys, and whose thread may wait.
+    #[doc(hidden)]
+    pub unprepared: Option<Arc<Unprepared>>,
 }
 
 /// Elements that a command has encoded as a log body itself, since as effects they would take several times the memory.

@@ -6,11 +6,11 @@
 //! knows by then. So there are no deadlocks.
 
 use super::links::Remote;
-use super::messages::{Answer, Failure, GARBLED, Key, Mode, Request, Response, too_large, too_slow};
+use super::messages::{Answer, Failure, GARBLED, Key, Mode, Request, Response, Work, too_large, too_slow};
 use super::scope;
-use super::source::{Question, RemoteSource};
+use super::source::{Asker, Question, RemoteLog, RemoteSource};
 use crate::conn::nodes::missing_tables;
-use crate::conn::scope::with_core;
+use crate::conn::scope::{now_ms, until, with_core};
 use crate::conn::tasks;
 use crate::request::large_command::is_large_command;
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use crossbeam_channel::{bounded, unbounded};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::knobs::Knob;
 use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, KEYS_MAX};
+use haypile_base::limits::large_values::REQUEST_MS;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{SlotHash, TableId};
 use haypile_base::{invariant, limits};
@@ -26,9 +27,12 @@ use haypile_engine::routing::access::OTHER_SLOT_COUNT;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::jobs::{Background, JobResult};
 use haypile_engine::scheduler::messages::OwnedCall;
-use haypile_storage::store::tx::Scope;
+use haypile_storage::store::effects::Origin;
+use haypile_storage::store::tx::{OwnChanges, Scope, Unprepared};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -117,6 +121,10 @@ pub(super) struct Attempt {
     pub nodes: BTreeMap<Arc<Peer>, Remote>,
     /// The nodes that have refused the first try.
     pub busy: Vec<Arc<Peer>>,
+    /// Of a handler that runs on a thread.
+    pub asker: Rc<OnceCell<Arc<Asker>>>,
+    /// That of the transaction's records, if it is not the command's.
+    pub origin: Option<Origin>,
 }
 
 /// From the thread that runs the handler.
@@ -127,7 +135,8 @@ enum Progress {
 
 impl Attempt {
     pub fn new() -> Attempt {
-        Attempt { id: scope::new_id(), map: scope::map(), nodes: BTreeMap::new(), busy: Vec::new() }
+        let (nodes, busy, asker) = Default::default();
+        Attempt { id: scope::new_id(), map: scope::map(), nodes, busy, asker, origin: None }
     }
 
     fn node(&mut self, peer: &Arc<Peer>) -> &Remote {
@@ -202,15 +211,25 @@ impl Attempt {
         // The handler waits for each answer before it asks again, so one place in the channel is enough.
         let ((progress, from_thread), (answers, to_thread)) = (unbounded(), bounded(1));
         let (waker, questions) = (tasks::waker().await, progress.clone());
-        let asker = waker.clone();
-        source.ask = Some(Box::new(move |question| {
+        let woken = waker.clone();
+        let ask = Box::new(move |question| {
             questions.send(Progress::Asks(question)).map_err(|_| Failure::Lost)?;
-            asker.wake_by_ref();
+            woken.wake_by_ref();
             to_thread.recv().unwrap_or(Err(Failure::Lost))
-        }));
+        });
+        let (data_dir, has_earlier_peers) = with_core(|core| {
+            (core.node.config.data_dir.clone(), core.owner.context.published.has_earlier_peers())
+        });
+        let asker = Arc::new(Asker { ask, is_large: false.into(), data_dir });
+        source.asker = Some(self.asker.get_or_init(|| asker.clone()).clone());
+        let unprepared =
+            (plan.exclusive && !has_earlier_peers).then(|| Unprepared::new(RemoteLog(asker.clone())));
+        let mut changes = OwnChanges::default();
+        changes.unprepared.clone_from(&unprepared);
         let meter = with_core(|core| core.owner.context.recorders.meter_of_job(&call.call()));
         let job = move || {
-            let done = meter.run(|| call.command.execute(&mut source, scope, &call.call().args));
+            let args = call.call().args;
+            let done = meter.run(|| call.command.execute_into(None, &mut changes, &mut source, scope, &args));
             // The attempt may have been given up.
             if progress.send(Progress::Done(Box::new((done, source)))).is_ok() {
                 waker.wake();
@@ -221,10 +240,14 @@ impl Attempt {
         loop {
             match poll_fn(|_| from_thread.try_recv().map_or(Poll::Pending, Poll::Ready)).await {
                 Progress::Asks(question) => {
-                    let answer = self.answer(plan, question).await?;
+                    let answer = until(now_ms() + REQUEST_MS, self.answer(plan, question));
+                    let answer = answer.await.ok_or(Failure::Unavailable)??;
                     answers.send(Ok(answer)).map_err(|_| Failure::Lost)?;
                 }
-                Progress::Done(done) => return checked(*done),
+                Progress::Done(done) => {
+                    self.origin = unprepared.and_then(|of| of.origin());
+                    return checked(*done);
+                }
             }
         }
     }
@@ -234,6 +257,7 @@ impl Attempt {
         let latch = |keys| Request::Latch { keys, is_whole, exclusive, mode: Mode::Try };
         let table = match &question {
             Question::Latch((table, _)) | Question::Read(table, ..) | Question::Count(table) => *table,
+            Question::Write(effects, _) => effects[0].table,
         };
         plan.check_table(&self.map, table)?;
         match question {
@@ -252,6 +276,16 @@ impl Attempt {
                     self.node(&peer).call(latch(Vec::new())).await?;
                 }
                 self.node(&peer).call(request).await
+            }
+            Question::Write(effects, awaits_copies) => {
+                let last = effects.last().expect("each record has elements");
+                let (peer, key) = (self.map.node_of(table, last.slot), (table, last.name.to_bytes()));
+                // As in `run`, for a key that was not read.
+                if !plan.keys.contains(&key) {
+                    return plan.add(&self.map, key).and(Err(Failure::Busy));
+                }
+                let work = Work { origin: Origin::UNPREPARED, effects, ..Work::of(&plan.call) };
+                self.node(&peer).call(Request::Unprepared { key, work, awaits_copies }).await
             }
             Question::Count(_) => {
                 let mut all = 0;

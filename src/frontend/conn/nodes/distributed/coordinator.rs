@@ -3,12 +3,13 @@
 use super::attempt::{Attempt, Plan};
 use super::commit::commit;
 use super::latches;
-use super::messages::{Failure, Key, Mode, Refused, Work, too_large, too_slow};
+use super::messages::{Failure, Key, Mode, Work, too_large, too_slow};
 use crate::conn::client::connection::ConnIndex;
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::nodes::forward::spread;
 use crate::conn::scope::{now_ms, sleep, until, with_core};
+use crate::conn::tasks::unless;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::keyevent::Note;
@@ -200,8 +201,14 @@ async fn run(
     plan: &mut Plan,
     mode: Mode,
 ) -> Result<Reply, Failure> {
-    let (done, source) =
-        until(now_ms() + ATTEMPT_MS, attempt.run(plan, mode)).await.ok_or_else(too_slow)??;
+    let asker = attempt.asker.clone();
+    let is_late = async {
+        sleep(ATTEMPT_MS).await;
+        if asker.get().is_some_and(|asker| asker.is_large()) {
+            std::future::pending::<()>().await;
+        }
+    };
+    let (done, source) = unless(is_late, attempt.run(plan, mode)).await.ok_or_else(too_slow)??;
     if let Some(reply) = with_core(|core| reply_without_running(core, ticket, &plan.call)) {
         return Ok(reply);
     }
@@ -229,12 +236,7 @@ async fn run(
 }
 
 fn works_of(attempt: &Attempt, call: &OwnedCall, effects: Vec<Effect>) -> BTreeMap<Arc<Peer>, Work> {
-    let refused = match call.command.spec.has(flag::DENYOOM) {
-        true if program::may_run_again(&call.call().args, call.command) => Refused::WhenFarOver,
-        true => Refused::WhenFull,
-        false => Refused::Never,
-    };
-    let new = || Work { origin: call.command.origin(), effects: Vec::new(), refused, events: Vec::new() };
+    let new = || Work { origin: attempt.origin.unwrap_or(call.command.origin()), ..Work::of(call) };
     let mut works: BTreeMap<Arc<Peer>, Work> = BTreeMap::new();
     for effect in effects {
         works.entry(attempt.map.node_of(effect.table, effect.slot)).or_insert_with(new).effects.push(effect);

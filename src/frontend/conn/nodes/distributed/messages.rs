@@ -7,7 +7,9 @@ use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
 use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, KEYS_MAX};
 use haypile_base::slot::{Slot, TableId};
-use haypile_commands::program::block::Mark;
+use haypile_commands::command::flag;
+use haypile_commands::program::{self, block::Mark};
+use haypile_engine::scheduler::messages::OwnedCall;
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::row::{Kind, Row, Version};
 use haypile_storage::store::tx::{Effect, LastChange};
@@ -47,6 +49,8 @@ pub(crate) enum Request {
     Sleep,
     /// Notes the changes of keys for as long as the session lasts. Answered by `Marks`.
     Watch { keys: Vec<Key> },
+    /// Logs elements of a key that no row refers to yet. The session may go on reading.
+    Unprepared { key: Key, work: Work, awaits_copies: bool },
     /// The coordinator has nothing more to say. Not answered.
     End,
 }
@@ -73,6 +77,7 @@ wire_enum!(Request:
     12 Sleep {},
     13 Watch { keys },
     14 End {},
+    15 Unprepared { key, work, awaits_copies },
 );
 
 /// What a request for latches does if they are taken.
@@ -97,6 +102,18 @@ pub(crate) struct Work {
     /// The keyspace events of the effects. The keys' primary publishes them, so that they stay in order with the events
     /// of other commands on those keys.
     pub events: Vec<Publication>,
+}
+
+impl Work {
+    /// That of a command, still without effects.
+    pub fn of(call: &OwnedCall) -> Work {
+        let refused = match call.command.spec.has(flag::DENYOOM) {
+            true if program::may_run_again(&call.call().args, call.command) => Refused::WhenFarOver,
+            true => Refused::WhenFull,
+            false => Refused::Never,
+        };
+        Work { origin: call.command.origin(), effects: Vec::new(), refused, events: Vec::new() }
+    }
 }
 
 wire_struct!(Work { origin, effects, refused, events });

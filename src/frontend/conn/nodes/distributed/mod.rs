@@ -14,6 +14,8 @@
 //! 4. **Finish.** The others apply their effects, delete their prepare records and release their latches. Then the
 //!    client is answered.
 //!
+//! A value that is too large for these messages is written during the first step (`unprepared.rs`).
+//!
 //! If only one slot is written, no record is needed. Records are hidden rows of their slots
 //! (`records.rs`), so they reach replicas, new copies and backups like any key.
 //!
@@ -52,6 +54,7 @@ mod shards;
 mod source;
 pub(crate) mod state;
 mod stream;
+pub(crate) mod unprepared;
 pub(crate) mod waiting;
 pub(crate) mod watching;
 mod wire;

@@ -5,7 +5,7 @@ use super::messages::{Answer, Failure, GARBLED, Mode, Refused, Request, Response
 use super::prepared::{self, PreparedTransaction};
 use super::records::{self, Decision, PrepareRecord, Prepared};
 use super::sessions::{Phase, Session};
-use super::{decisions, listeners, reads, shards};
+use super::{decisions, listeners, reads, shards, unprepared};
 use crate::conn::scope::{now_ms, on_cores, with_core};
 use crate::conn::tasks::unless;
 use crate::request::cores;
@@ -24,12 +24,14 @@ struct Participant {
     prepared: Option<PreparedTransaction>,
     /// Logged here, and not acknowledged by the coordinator yet.
     decision: Option<Decision>,
+    unprepared_bytes: u64,
     has_ended: bool,
 }
 
 pub(super) async fn serve(session: Rc<Session>) {
     let latches = Latches::new(session.clone());
-    let mut own = Participant { latches, prepared: None, decision: None, has_ended: false };
+    let mut own =
+        Participant { latches, prepared: None, decision: None, unprepared_bytes: 0, has_ended: false };
     while !own.has_ended {
         let request = session.requests.receive().await.filter(|_| !session.state.borrow().is_abandoned);
         let response = match request {
@@ -103,6 +105,15 @@ impl Participant {
             }
             Request::Names { from, prefix } => reads::names(&self.latches, from, prefix.0).await,
             Request::Count { table } => reads::count(&self.latches, table).await,
+            Request::Unprepared { key, work, awaits_copies } => {
+                unprepared::write_in_session(
+                    &self.latches,
+                    (key, work),
+                    awaits_copies,
+                    &mut self.unprepared_bytes,
+                )
+                .await
+            }
             Request::Prepare { home, work } => self.prepare(home, work).await,
             Request::Release { awaits_copies } => self.release(awaits_copies, false).await,
             Request::Outcome { id, home } => self.outcome(id, home).await,

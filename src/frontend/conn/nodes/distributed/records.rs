@@ -6,7 +6,7 @@ use bytes::Bytes;
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::effects::Origin;
 use haypile_storage::store::row::{Body, Row, STRING_INLINE_MAX_BYTES};
-use haypile_storage::store::transaction_records::{DECISION, parse_name};
+use haypile_storage::store::transaction_records::{DECISION, is_marker, parse_name};
 use haypile_storage::store::tx::{Change, Effect};
 use std::collections::BTreeMap;
 
@@ -81,7 +81,7 @@ pub(super) struct Stored {
 /// decoded.
 pub(super) fn decode(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Stored> {
     let mut values: BTreeMap<_, (Vec<u8>, Vec<Bytes>)> = BTreeMap::new();
-    for (table, slot, name, row) in rows {
+    for (table, slot, name, row) in rows.into_iter().filter(|(.., name, _)| !is_marker(name)) {
         let ((id, part), Body::Inline(bytes)) = (parse_name(&name)?, &row.body) else { return None };
         let (value, names) = values.entry(((table, slot), id, part >= DECISION)).or_default();
         value.extend_from_slice(bytes);

@@ -15,7 +15,7 @@ use haypile_engine::scheduler::messages::{
 };
 use haypile_engine::shard::encoded::is_large;
 use haypile_engine::shard::latch::LatchTarget;
-use haypile_engine::shard::snapshot::SnapshotSource;
+use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::effects::{Operation, Origin};
 use haypile_storage::store::tx::Effect;
@@ -124,13 +124,12 @@ pub(super) fn narrow(held: &mut Held, keys: Vec<Key>) {
     with_core(|core| send(core, held.shard, Step::Narrow { gather: held.holder, shard: held.shard, keys }));
 }
 
-/// Runs a job on the pool, over a snapshot of a shard that covers `names`.
-pub(super) async fn read<T: Send + 'static>(
+/// A snapshot of a shard that covers `names`.
+pub(super) async fn lend(
     session: u64,
     shard: ShardId,
     names: LatchTarget,
-    job: impl FnOnce(&mut SnapshotSource<'_, '_>) -> Result<T, Stop> + Send + 'static,
-) -> Result<T, Failure> {
+) -> Result<Box<ShardSnapshot>, Failure> {
     let steps = with_core(|core| {
         let steps = Steps::begin(core, session);
         send(core, shard, Step::Lend { gather: steps.id, shard, names });
@@ -138,7 +137,17 @@ pub(super) async fn read<T: Send + 'static>(
     });
     let done = steps.next().await;
     steps.end();
-    let snapshot = acquired(done)?.0.lent.expect("a snapshot was asked for");
+    Ok(acquired(done)?.0.lent.expect("a snapshot was asked for"))
+}
+
+/// Runs a job on the pool, over a snapshot of a shard that covers `names`.
+pub(super) async fn read<T: Send + 'static>(
+    session: u64,
+    shard: ShardId,
+    names: LatchTarget,
+    job: impl FnOnce(&mut SnapshotSource<'_, '_>) -> Result<T, Stop> + Send + 'static,
+) -> Result<T, Failure> {
+    let snapshot = lend(session, shard, names).await?;
     let read = move || {
         snapshot.reader.with_snapshot(|view| job(&mut SnapshotSource { view, places: &snapshot.places }))
     };

@@ -6,6 +6,7 @@
 
 use super::messages::{Answer, Failure, Found, GARBLED, Key, Name, Request, Response, too_large};
 use super::reads::ENTRY_BYTES;
+use super::unprepared;
 use super::wire::Trailing;
 use bytes::Bytes;
 use haypile_base::error::Stop;
@@ -13,10 +14,17 @@ use haypile_base::limits::KEY_NAME_MAX_BYTES;
 use haypile_base::limits::distributed::BYTES_MAX;
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::row::{Row, RowHead, Version};
-use haypile_storage::store::tx::{KeyRef, LastChange, Source, Subs, Visit, VisitRow};
+use haypile_storage::store::tx::{
+    Effect, KeyRef, LastChange, ReadSource, Source, Subs, UnpreparedLog, Visit, VisitRow,
+};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
 use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// A scan first asks for this many elements, since most end soon, and then for ever more.
@@ -30,11 +38,45 @@ pub(super) enum Question {
     Latch(Key),
     /// For the primary of this slot.
     Read(TableId, Slot, Request),
+    /// Unprepared effects on one key, and whether to wait for their copies.
+    Write(Vec<Effect>, bool),
     /// Answered by `Answer::Count`, for all nodes together.
     Count(TableId),
 }
 
-pub(super) type Ask = Box<dyn FnMut(Question) -> Response + Send>;
+/// The handler's side of its way to the coordinator's task.
+pub(super) struct Asker {
+    /// Sends a question and blocks until the answer.
+    pub ask: Box<dyn Fn(Question) -> Response + Send + Sync>,
+    /// The handler works on a value that is larger than it holds. Then it may read and take as much as it needs.
+    pub is_large: AtomicBool,
+    pub data_dir: PathBuf,
+}
+
+impl Asker {
+    pub fn is_large(&self) -> bool {
+        self.is_large.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) struct RemoteLog(pub Arc<Asker>);
+
+impl UnpreparedLog for RemoteLog {
+    fn write(&self, effects: Vec<Effect>, awaits_copies: bool) -> Result<(), Stop> {
+        self.0.is_large.store(true, Ordering::Relaxed);
+        // After a failure the attempt has been given up, and the handler only has to stop.
+        (self.0.ask)(Question::Write(effects, awaits_copies)).map(drop).map_err(|_| Stop::Long)
+    }
+
+    fn read(&self, _: KeyRef<'_>, own: &mut dyn Source, read: &mut ReadSource<'_>) -> Result<(), Stop> {
+        read(own)
+    }
+
+    fn temporary_file(&self) -> io::Result<File> {
+        self.0.is_large.store(true, Ordering::Relaxed);
+        unprepared::temporary_file(&self.0.data_dir)
+    }
+}
 
 /// The elements of one value that have been read.
 #[derive(Default)]
@@ -56,8 +98,8 @@ pub(super) struct RemoteSource {
     names: FxHashMap<(TableId, Slot), (Bytes, Vec<Name>)>,
     bytes: usize,
     deadline: Instant,
-    /// Sends a question and blocks until the answer. None while the handler runs on the core, which must not block.
-    pub ask: Option<Ask>,
+    /// None while the handler runs on the core, which must not block.
+    pub asker: Option<Arc<Asker>>,
     /// Why the handler's run must be discarded. On the core, `Failure::Busy` means that it needed a remote read.
     pub failure: Option<Failure>,
 }
@@ -78,7 +120,7 @@ fn visit_names<'n>(slot: Slot, mut names: impl Iterator<Item = &'n Name>, visit:
 impl RemoteSource {
     pub fn new(deadline: Instant) -> RemoteSource {
         let (rows, next_index, values, names) = Default::default();
-        RemoteSource { rows, next_index, values, names, bytes: 0, deadline, ask: None, failure: None }
+        RemoteSource { rows, next_index, values, names, bytes: 0, deadline, asker: None, failure: None }
     }
 
     pub fn add_row(&mut self, key: Key, slot: Slot, found: Found) -> Result<(), Failure> {
@@ -109,8 +151,13 @@ impl RemoteSource {
     }
 
     fn ask(&mut self, question: Question) -> Result<Answer, Stop> {
-        let ask = self.ask.as_mut().filter(|_| self.failure.is_none());
-        ask.map_or(Err(Failure::Busy), |ask| ask(question)).map_err(|failure| self.fail(failure))
+        let asker = self.asker.as_ref().filter(|_| self.failure.is_none());
+        asker.map_or(Err(Failure::Busy), |asker| (asker.ask)(question)).map_err(|failure| self.fail(failure))
+    }
+
+    /// Then elements are neither kept nor counted.
+    fn is_large(&self) -> bool {
+        self.asker.as_ref().is_some_and(|asker| asker.is_large())
     }
 
     fn found(&mut self, key: KeyRef<'_>) -> Result<&Found, Stop> {
@@ -141,7 +188,9 @@ impl RemoteSource {
             return Err(self.fail(GARBLED.into()));
         };
         let bytes = elements.iter().map(|(sub, value)| ENTRY_BYTES + sub.len() + value.len()).sum::<usize>();
-        self.count(ENTRY_BYTES + bytes).map_err(|failure| self.fail(failure))?;
+        if !self.is_large() {
+            self.count(ENTRY_BYTES + bytes).map_err(|failure| self.fail(failure))?;
+        }
         let is_end = is_end || elements.is_empty();
         Ok((elements, is_end))
     }
@@ -172,7 +221,7 @@ impl RemoteSource {
     /// Counts a read from a value, and now and then fetches the next page of its elements, from the beginning on.
     /// Otherwise a command that looks up one element after the other, like SINTER, would need a round trip for each.
     fn read_ahead(&mut self, key: KeyRef<'_>, version: Version) -> Result<(), Stop> {
-        let has_room = self.bytes < BYTES_MAX / 2;
+        let has_room = self.bytes < BYTES_MAX / 2 && !self.is_large();
         let value = self.value(key, version);
         value.reads += 1;
         if !has_room || !value.reads.is_multiple_of(READS_BEFORE_READING_AHEAD) {
@@ -209,7 +258,9 @@ impl Source for RemoteSource {
         if sub.first() != Some(&0) {
             self.read_ahead(key, version)?;
         }
-        self.value(key, version).elements.insert(sub, found.clone());
+        if !self.is_large() {
+            self.value(key, version).elements.insert(sub, found.clone());
+        }
         Ok(found)
     }
 
@@ -305,6 +356,6 @@ impl Source for RemoteSource {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.deadline)
+        Some(self.deadline).filter(|_| !self.is_large())
     }
 }

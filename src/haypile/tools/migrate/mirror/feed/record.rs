@@ -26,7 +26,8 @@ pub fn effects(body: Bytes, is_large: impl Fn(&DbKey) -> bool) -> Result<Vec<Eff
     let reader = BodyReader::new(body).map_err(|why| why.to_string())?;
     let origin = reader.origin();
     // The Redis has the same expiry times. Unlike writes, these records go on during a pause.
-    if origin == Origin::EXPIRY {
+    // And unprepared elements change no key.
+    if [Origin::EXPIRY, Origin::UNPREPARED].contains(&origin) {
         return Ok(Vec::new());
     }
     let mut keys: BTreeMap<DbKey, Vec<Operation>> = BTreeMap::new();
