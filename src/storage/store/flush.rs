@@ -73,6 +73,8 @@ pub struct MemtableFiles {
     files: Vec<(Family, PathBuf)>,
     contents: Contents,
     frozen: Arc<FrozenMemtable>,
+    /// That of the `FlushJob`. None once they were written a second time.
+    number: Option<u64>,
     /// Held from the ingestion of the first file until that of the last.
     pub(super) ingest_guard: Option<IngestGuard>,
     /// Since when a damaged file of the store has kept RocksDB from ingesting them.
@@ -127,8 +129,8 @@ impl FlushJob {
         match written.and_then(|contents| Ok((contents, file_bytes?))) {
             Ok((mut contents, file_bytes)) => {
                 contents.sizes.compress_to(file_bytes);
-                let frozen = self.frozen.clone();
-                Ok(MemtableFiles { files, contents, frozen, ingest_guard: None, damaged_since: None })
+                let (frozen, number) = (self.frozen.clone(), Some(self.number));
+                Ok(MemtableFiles { files, contents, frozen, number, ingest_guard: None, damaged_since: None })
             }
             Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
@@ -281,7 +283,7 @@ impl IngestJob {
                     self.open.write_system_rows();
                     return Ok(Ingested::Later { files: self.files, copied: self.copied });
                 }
-                Err(error) => return Err(error),
+                Err(error) => self.write_again(error)?,
             }
         }
         self.open.note_system_rows(&self.files.frozen.own_rows);
@@ -300,6 +302,24 @@ impl IngestJob {
         let name_tables =
             (self.open.builds_name_tables && *max_bytes > 0).then(|| older.after(memtable, *max_bytes));
         Ok(Ingested::All { not_taken, deleted, name_tables: name_tables.unwrap_or_default() })
+    }
+
+    /// The memtable still has all that a damaged file of its own has lost. Files that were ingested before may be ingested
+    /// again, as after a crash.
+    fn write_again(&mut self, error: StoreError) -> Result<(), StoreError> {
+        let is_own = matches!(&error, StoreError::RocksDb { cause, .. } if cause.contains("Corruption"));
+        let Some(number) = self.files.number.take().filter(|_| is_own && !error.is_damage()) else {
+            return Err(error);
+        };
+        tracing::error!(%error, "a memtable is written to files again");
+        self.files.files.iter().for_each(|(_, path)| discard(path));
+        let written = FlushJob { open: self.open.clone(), number, frozen: self.files.frozen.clone() }.run();
+        let MemtableFiles { files, contents, .. } = written.map_err(|again| match again {
+            WriteError::NoRoom => error,
+            WriteError::Fault(again) => again,
+        })?;
+        (self.files.files, self.files.contents) = (files, contents);
+        Ok(())
     }
 
     fn ingest(&self, family: Family, path: &Path) -> Result<(), StoreError> {
