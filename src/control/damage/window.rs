@@ -8,7 +8,7 @@ use crate::common::snapshot::snapshot;
 use crate::hub::Hub;
 use haypile_base::invariant;
 use haypile_base::slot::ShardId;
-use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
+use haypile_engine::scheduler::messages::{Repair, ReplicationSnapshot, SlotPosition};
 use haypile_storage::store::{EntryRange, Generation, RangeCopy};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -69,11 +69,19 @@ pub async fn heal(
         assert!(cores.stable_lsns.upto(shard).0 >= after.upto, "files are healed only with what is stable");
         invariant!(state.files.lost() == lost, "only one task at a time changes lost ranges");
         let (count, snapshots) = (copies.len() as u64, [before, after]);
-        on_store(move || {
+        let awaits_flush = on_store(move || {
             state.files.note_needed_log(snapshots[1].upto);
-            state.files.heal(&copies, snapshots.each_ref().map(|of| &of.reader))
+            state.files.heal(&copies, snapshots.each_ref().map(|of| &of.reader))?;
+            let lost = state.files.lost();
+            let mut left =
+                copies.iter().flat_map(|(generation, _)| lost.of(*generation)).map(|of| of.entries());
+            Ok(left.any(|range| range.to == Some([&range.from[..], &[0]].concat())))
         })
         .await?;
+        // Single rows stay lost while only the memtable has them.
+        if awaits_flush {
+            shard::take(cores, shard, || Repair::Flush).await?;
+        }
         cores.published.damage.lock().healed_ranges += count;
         Ok(())
     })

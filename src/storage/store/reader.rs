@@ -46,7 +46,7 @@ impl ReadersBefore {
 /// Reads that may wait for the disk, for the pool.
 pub struct Reader {
     pub(super) open: Arc<OpenDb>,
-    memtables: Memtables,
+    pub(super) memtables: Memtables,
     /// The group that this reader belongs to, until its first read. With None it sees the current files.
     among: Mutex<Option<ReadersBefore>>,
     /// The pinned snapshot, from the first read on.

@@ -3,13 +3,17 @@
 
 use super::lost::{Lost, LostRange, behind};
 use super::repair::Repairs;
-use crate::store::key::{ElementKey, Family, Generation, Key, is_piece, prefix, split_row_key, time_key};
+use crate::store::key::{
+    ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_row_key, time_key,
+};
 use crate::store::lookup::slot_entries;
 use crate::store::sst::discard;
+use crate::store::transaction_records::is_marker;
 use crate::store::{Entry, EntryParts, Reader, Row, StoreError, View};
 use bytes::Bytes;
 use rocksdb::{IngestExternalFileOptions, ReadOptions};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 const DOING: &str = "healing a lost range";
 const PREFIX_BYTES: usize = size_of::<Generation>();
@@ -90,6 +94,19 @@ fn lacks(view: &View<'_>, generation: Generation, entry: &EntryParts<'_>) -> Res
     if matches!(found, Err(StoreError::Lost)) { Ok(true) } else { found.map(|()| false) }
 }
 
+/// The lost rows of a range that the memtables have, and that may keep elements. If these counted as absent from the files,
+/// compaction would remove the elements.
+fn unflushed_rows(reader: &Reader, generation: Generation, range: &EntryRange) -> Vec<LostRange> {
+    let (from, to) =
+        (Bound::Included(&range.from[..]), range.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+    let rows = reader.memtables.iter().flat_map(|memtable| memtable.rows(generation, from, to, false));
+    rows.filter(|(name, row)| is_marker(name) || row.as_ref().is_some_and(|row| row.version().is_some()))
+        .filter(|(name, _)| matches!(reader.view().row(generation, name), Err(StoreError::Lost)))
+        .map(|(name, _)| row_key(generation, name))
+        .map(|key| LostRange { family: Family::Row, from: key.to_vec(), to: behind(&key) })
+        .collect()
+}
+
 /// A pass over all rows, which brings back the lost entries of the time index.
 pub struct TimeIndexPass {
     ranges: Lost,
@@ -101,7 +118,7 @@ pub struct TimeIndexPass {
 impl Repairs {
     /// Adds what is lost of these copies. Each must be of a moment between those of the two readers, and nothing may have
     /// been ingested since the first. What the memtables of either reader lack has then not changed since the last flush.
-    /// The log must be durable up to the second.
+    /// The log must be durable up to the second. A few rows may stay lost until a flush: see `unflushed_rows`.
     pub fn heal(&self, copies: &[(Generation, RangeCopy)], readers: [&Reader; 2]) -> Result<(), StoreError> {
         let (mut lost, mut missing) = (self.lost(), Family::ALL.map(|_| BTreeMap::new()));
         for (generation, RangeCopy { range, entries }) in copies {
@@ -126,6 +143,9 @@ impl Repairs {
                 lost = lost.without(&LostRange { family: *family, from: from.clone(), to: to.clone() });
             }
         }
+        let rows = copies.iter().filter(|(_, copy)| !copy.range.element);
+        let kept = rows.flat_map(|(generation, copy)| unflushed_rows(readers[1], *generation, &copy.range));
+        let lost = lost.ranges().cloned().chain(kept).collect();
         Family::ALL
             .into_iter()
             .zip(&missing)

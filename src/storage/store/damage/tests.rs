@@ -1,5 +1,6 @@
 //! Damages stores, and compares them with twins that are whole.
 
+use super::lost::{Lost, LostRange};
 use crate::store::key::Family;
 use crate::store::row::{Body, Kind, Version};
 use crate::store::testing::{TestStore, compact, compact_range, slot_of};
@@ -221,6 +222,31 @@ fn healing_leaves_alone_what_has_changed_since_the_damage() {
     heal(&test, &good);
     change(&mut good);
     [&mut test, &mut good].into_iter().for_each(|store| store.flush(4));
+    assert_eq!(compare(&test, &good), 0);
+}
+
+/// A replica stores a row without reading the one before.
+#[test]
+fn a_healed_row_that_only_the_memtable_has_keeps_its_elements() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut test, good) = (filled(&dir.path().join("db"), 0), filled(&dir.path().join("good"), 0));
+    let (files, of) = (Repairs::of(&test.store), GENERATIONS[0]);
+    let Cached::Found(long) = test.store.reader().view().row(of, b"long").unwrap() else { panic!() };
+    test.delete(of, b"long");
+    let key = crate::store::key::row_key(of, b"long");
+    let range = LostRange { family: Family::Row, from: key.to_vec(), to: [&key[..], b"er"].concat() };
+    let pin = test.store.pin(true);
+    test.flush(4);
+    Lost::from_iter([range.clone()]).write(files.open.db.path()).unwrap();
+    drop((pin, files, test));
+    let mut test = TestStore::open(&dir.path().join("db"));
+    test.slots = GENERATIONS.map(slot_of).into();
+    test.put(of, b"long", long);
+    let copy = good.reader().with_snapshot(|view| RangeCopy::read(view, of, &range.entries(), 10_000));
+    Repairs::of(&test.store).heal(&[(of, copy.unwrap())], [&test.reader(), &test.reader()]).unwrap();
+    compact(&test.store);
+    test.flush(4);
+    heal(&test, &good);
     assert_eq!(compare(&test, &good), 0);
 }
 
