@@ -95,6 +95,13 @@ impl Named {
         &self.access
     }
 
+    /// The options for TLS are another server's too, so they are no mistake if this one is reached without it.
+    pub fn share_encryption(&mut self) {
+        if !self.access.encryption.tls && !self.uri.as_ref().is_some_and(|uri| uri.starts_with("rediss://")) {
+            self.access.encryption = Encryption::default();
+        }
+    }
+
     pub fn server(&self) -> Result<Server, String> {
         match &self.uri {
             Some(uri) => self.access.server(uri),

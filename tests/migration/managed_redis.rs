@@ -9,9 +9,11 @@ use crate::redis_nodes::{Load, RedisNodes, TAGS};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
-use haypile_tests::nodes::eventually;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{scope, sleep};
+use haypile_tests::nodes::{eventually, replicate};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::thread::{scope, sleep, spawn};
 use std::time::Duration;
 
 /// Their changes raise no event.
@@ -88,7 +90,8 @@ fn todays_redis_moves_into_a_cluster() {
     let from = redis.address().to_string();
     fails(Program::start("import", &cluster.url, &["--from", &from, "--from", &from]), "the only source");
     fails(into_node(&redis, &cluster.nodes[0], &[]), "is in a cluster");
-    let import = Program::start("import", &cluster.url, &["--from", &from, "--finish"]);
+    fails(Program::start("import", &cluster.url, &["--from", &from, "--finish"]), "leave out --finish");
+    let import = Program::start("import", &cluster.url, &["--from", &from]);
     moves_under_load(import, &[&redis], &cluster.nodes[0], &[0]);
     assert_eq!(redis.client().info("total_forks"), 0);
 }
@@ -113,7 +116,7 @@ fn a_redis_cluster_moves_while_it_is_resharded() {
 }
 
 /// Types `finish` under a load of strings, makes one more write, and types it again. Returns what the import has said.
-fn ends_after(events: &str, last_write: &str) -> String {
+fn ends_after(events: &str, options: &[&str], last_write: &str) -> String {
     let (redis, node) = (Server::start(Options::redis()), Server::start(Options::shards(1)));
     for line in
         ["XADD jobs 1-1 a b", "XGROUP CREATE jobs workers 0", "XGROUP CREATECONSUMER jobs workers one"]
@@ -121,7 +124,7 @@ fn ends_after(events: &str, last_write: &str) -> String {
         assert_eq!(redis.client().ask(line).error_text(), "");
     }
     restrict(&redis, events);
-    let (mut import, stops) = (into_node(&redis, &node, &[]), AtomicBool::new(false));
+    let (mut import, stops) = (into_node(&redis, &node, options), AtomicBool::new(false));
     follows(&mut import);
     scope(|scope| {
         scope.spawn(|| {
@@ -143,15 +146,17 @@ fn ends_after(events: &str, last_write: &str) -> String {
 }
 
 #[test]
-fn the_last_comparison_is_short_only_if_events_show_every_write() {
+fn the_last_comparison_is_short_only_if_events_are_trusted_and_show_every_write() {
     let read_group = "XREADGROUP GROUP workers one STREAMS jobs >";
     let cases =
         [("KEA", "SET a 1", SHORT_END), ("KEA", read_group, FULL_END), ("KEA", "SWAPDB 0 1", FULL_END)];
     let without_events = [("K$", "HSET h a 1", FULL_END), ("", "SET a 1", "publishes no events")];
     scope(|scope| {
+        // No comparison under a load of strings shows that hashes raise no events.
+        scope.spawn(|| assert!(ends_after("K$", &[], "SET a 1").contains(FULL_END)));
         for (events, last_write, end) in cases.into_iter().chain(without_events) {
             scope.spawn(move || {
-                let said = ends_after(events, last_write);
+                let said = ends_after(events, &["--trust-events"], last_write);
                 assert!(said.contains(end), "{last_write}: {said}");
             });
         }
@@ -180,4 +185,80 @@ fn a_redis_that_is_out_of_memory_cannot_save_and_is_busy_moves_all_the_same() {
     eventually("it cannot save", || admin.ask("PING").error_text().starts_with("MISCONF"));
     finish(import);
     assert_eq!(become_equal(&[&redis], &node, &[0]) as i64, keys - 1);
+}
+
+#[test]
+fn a_lease_that_was_renewed_without_an_event_is_not_old_after_the_move() {
+    let (redis, node) = (Server::start(Options::redis()), Server::start(Options::shards(1)));
+    let mut client = redis.client();
+    for line in [
+        "XADD jobs 1-1 a b",
+        "XGROUP CREATE jobs workers 0",
+        "XCLAIM jobs workers one 0 1-1 TIME 1 FORCE JUSTID",
+    ] {
+        assert_eq!(client.ask(line).error_text(), "");
+    }
+    restrict(&redis, "KEA");
+    let mut import = into_node(&redis, &node, &[]);
+    follows(&mut import);
+    assert_eq!(client.ask("XCLAIM jobs workers one 0 1-1 JUSTID").items().len(), 1);
+    finish(import);
+    assert_eq!(node.client().ask("XPENDING jobs workers IDLE 600000 - + 1").items(), []);
+}
+
+#[test]
+fn nothing_is_dropped_for_a_source_that_refuses_what_is_needed() {
+    let (redis, node) = (Server::start(Options::redis()), Server::start(Options::shards(1)));
+    restrict(&redis, "KEA");
+    node.client().must_all(&[args!["SELECT", "5"], args!["SET", "old", "1"]]);
+    for (rules, why) in [("resetchannels", "gives no events"), ("allchannels -dump", "DUMP is needed")] {
+        assert_eq!(admin(&redis).ask(&format!("ACL SETUSER default {rules}")), Value::ok());
+        fails(into_node(&redis, &node, &["--replace"]), why);
+        assert!(node.client().info_text().contains("db5:keys=1"));
+    }
+    // A user who may only read is enough.
+    assert_eq!(admin(&redis).ask("ACL SETUSER default +dump -@write -publish"), Value::ok());
+    let mut import = into_node(&redis, &node, &["--replace"]);
+    follows(&mut import);
+    finish(import);
+}
+
+/// An address that leads each new connection to the port of that moment.
+fn endpoint(port: Arc<AtomicU16>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(server) = TcpStream::connect(("127.0.0.1", port.load(Ordering::Relaxed))) else {
+                continue;
+            };
+            for (mut from, mut to) in
+                [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)]
+            {
+                spawn(move || (std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn a_failover_behind_one_address_is_followed() {
+    let options =
+        Options::redis().with(&["--notify-keyspace-events", "KEA", "--repl-diskless-sync-delay", "0"]);
+    let [mut old, new] = [options.clone(), options].map(Server::start);
+    let (node, master) = (Server::start(Options::shards(1)), Arc::new(AtomicU16::new(old.port())));
+    replicate(&new, &old);
+    eventually("the replica has run for a while", || new.client().info("uptime_in_seconds") > 2);
+    let (from, port) = (endpoint(master.clone()).to_string(), node.port().to_string());
+    let mut import = Program::run(&["import", "--from", &from, "-p", &port]);
+    follows(&mut import);
+    let replies = old.client().must_all(&[args!["SET", "before", "1"], args!["WAIT", "1", "30000"]]);
+    assert_eq!(replies[1], Value::Int(1));
+    assert_eq!(new.client().ask("REPLICAOF NO ONE"), Value::ok());
+    new.client().ask("SET after 1");
+    master.store(new.port(), Ordering::Relaxed);
+    old.kill9();
+    until(&node, "EXISTS before after", 2);
+    finish(import);
 }

@@ -24,6 +24,10 @@ pub fn is_same(one: &KeyValue, other: &KeyValue, now_ms: u64) -> bool {
     }
 }
 
+pub fn is_stream(value: &KeyValue) -> bool {
+    value.payload.as_deref().is_some_and(|payload| matches!(comparable(payload), Some(Value::Stream(_))))
+}
+
 fn is_alike(one: Option<Value>, other: Option<Value>, now_ms: u64) -> bool {
     let (Some(Value::Hash(one)), Some(Value::Hash(other))) = (&one, &other) else {
         return one.is_some() && one == other;

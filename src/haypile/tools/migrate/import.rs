@@ -65,13 +65,24 @@ struct RedisOptions {
     /// With --from: delete the server's keys. Without this option, a server that has keys is refused.
     #[arg(long, requires = "from", conflicts_with = "file")]
     replace: bool,
+    /// With --from: notify-keyspace-events is KEA on every master, so the last comparison may leave out most keys.
+    #[arg(long, requires = "from", conflicts_with = "file")]
+    trust_events: bool,
 }
 
 impl RedisOptions {
-    fn import(self, to: NodeOptions, skip_unsupported: bool) -> Result<ExitCode, String> {
+    fn import(self, mut to: NodeOptions, skip_unsupported: bool) -> Result<ExitCode, String> {
         let from = self.from.expect("it is required without a file");
         let source = to.access().elsewhere(&from, self.source_password)?;
-        let choices = Choices { replace: self.replace, finish: false, skip_unsupported };
+        if from.starts_with("rediss://") {
+            to.share_encryption();
+        }
+        let choices = Choices {
+            replace: self.replace,
+            finish: false,
+            skip_unsupported,
+            trust_events: self.trust_events,
+        };
         to.with(move |node| mirror::into_node(source, node, choices))
     }
 }

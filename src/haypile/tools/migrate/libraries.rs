@@ -1,5 +1,6 @@
 //! The function libraries of one or several servers.
 
+use super::source::redis::client::lacks_command;
 use dial::client::Reply;
 use haypile_commands::types::dump::{decode_libraries, encode_libraries};
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ impl Libraries {
         let codes = match reply {
             Ok(Reply::Text(dump)) => decode_libraries(&dump, u64::MAX).ok(),
             Ok(_) => None,
-            Err(why) if why.contains("ERR unknown command") => Some(Vec::new()),
+            Err(why) if lacks_command(&why) => Some(Vec::new()),
             Err(why) => return Err(why),
         };
         let codes = codes.ok_or("the reply to FUNCTION DUMP cannot be read")?;

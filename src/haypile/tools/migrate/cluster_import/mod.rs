@@ -89,6 +89,9 @@ pub struct Options {
     /// Use SCAN, DUMP and keyspace events even if the source allows PSYNC, so that it does not have to fork.
     #[arg(long, conflicts_with_all = ["codis", "pika"])]
     without_psync: bool,
+    /// Without PSYNC: notify-keyspace-events is KEA on every master, so the last comparison may leave out most keys.
+    #[arg(long, conflicts_with_all = ["codis", "pika"])]
+    trust_events: bool,
     #[command(flatten)]
     of: ClusterArgs,
 }
@@ -128,8 +131,8 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         let is_redis = ["haypile_version", "pika_version"].iter().all(|name| info.field(name).is_empty());
         let by_events = is_redis && (options.without_psync || mirror::forbids_psync(&server)?);
         if options.from.len() == 1 && (by_events || info.is_redis_cluster()) {
-            let Options { replace, finish, skip_unsupported, .. } = *options;
-            let choices = Choices { replace, finish, skip_unsupported };
+            let Options { replace, finish, skip_unsupported, trust_events, .. } = *options;
+            let choices = Choices { replace, finish, skip_unsupported, trust_events };
             return mirror::into_cluster(server, by_events, &options.of, choices);
         } else if by_events {
             return Err(format!("{server} is followed without PSYNC, and then it must be the only source"));

@@ -282,10 +282,7 @@ impl Copier {
             }
             self.note_read(name, &value, read_at);
             match held.get(at).and_then(Option::as_ref) {
-                // At the time 0, nothing is excused because it is about to expire.
-                Some(held) if held.expire_ms == value.expire_ms && compare::is_same(held, &value, 0) => {
-                    continue;
-                }
+                Some(held) if self.may_stay(held, &value) => continue,
                 Some(held) if !compare::is_same(held, &value, now_ms()) => self.note_difference(name),
                 _ => {}
             }
@@ -303,6 +300,14 @@ impl Copier {
             failures.insert(name, format!("{} says: {why}", self.target.name()));
         }
         Ok(failures)
+    }
+
+    fn may_stay(&self, held: &KeyValue, value: &KeyValue) -> bool {
+        // The comparison leaves out the times of a stream's deliveries, which change without an event.
+        let may_hide =
+            || self.source.reads_events() && held.payload != value.payload && compare::is_stream(value);
+        // At the time 0, nothing is excused because it is about to expire.
+        held.expire_ms == value.expire_ms && compare::is_same(held, value, 0) && !may_hide()
     }
 
     fn store(&mut self, values: &[(&DbKey, &KeyValue)]) -> Result<Failures, String> {

@@ -3,7 +3,7 @@
 
 use super::activity::Activity;
 use super::copy::Copier;
-use super::feed::{Feed, Protocol};
+use super::feed::Feed;
 use super::marker::Marker;
 use super::side::Role;
 use super::side::primary::{Address, is_permanent};
@@ -97,7 +97,7 @@ impl Follower {
     }
 
     pub fn reads_events(&self) -> bool {
-        self.copier.source.subscriptions().iter().any(|of| of.protocol == Protocol::Events)
+        self.copier.source.reads_events()
     }
 
     /// Works until the target has everything that the source had a moment ago. Returns how long ago. `Ended::Lost` if

@@ -61,7 +61,9 @@ impl Marker {
                 return Err(unfinished(source.name(), key));
             }
         }
-        if let Some(server) = paused(source)? {
+        if !source.reads_events()
+            && let Some(server) = paused(source)?
+        {
             return Err(format!(
                 "{server} holds writes, as it does after this migration has finished. A repeat would undo all that clients \
                  have written to {} since. Only if none has switched, send CLIENT UNPAUSE to each primary of {}, and try again",

@@ -38,7 +38,7 @@ mod side;
 
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
-use super::source::redis::client::parse_scan;
+use super::source::redis::client::{forbids_command, parse_scan};
 use super::target::by_key::DbKey;
 use crate::tools::operator::typed;
 use copy::Copier;
@@ -69,18 +69,14 @@ pub struct Choices {
     pub replace: bool,
     pub finish: bool,
     pub skip_unsupported: bool,
+    pub trust_events: bool,
 }
 
 /// Whether a Redis refuses to be replicated. A master that knows the option FAILOVER rejects it, and an older one the number
 /// of arguments, so none begins to save.
 pub fn forbids_psync(server: &Server) -> Result<bool, String> {
     match server.ask_once(ANSWER_WAIT, &["PSYNC", "?", "0", "FAILOVER"]) {
-        Err(Failure::Refused(why)) => {
-            let why = why.to_ascii_lowercase();
-            Ok(["noperm", "unknown command", "not allowed", "not supported", "unsupported", "disabled"]
-                .iter()
-                .any(|words| why.contains(words)))
-        }
+        Err(Failure::Refused(why)) => Ok(forbids_command(&why)),
         Err(Failure::Lost(error)) => Err(format!("{server}: {error}")),
         Ok(_) => Ok(false),
     }
@@ -110,6 +106,13 @@ fn import(
     let protocol = if by_events { Protocol::Events } else { Protocol::Redis };
     let mut source = Redis::open(server.clone(), Role::Source, protocol)?;
     if by_events {
+        // Only the operator knows whether the clients have stopped, or merely have nothing to write for a moment.
+        if choices.finish {
+            return Err(format!(
+                "{server} cannot be paused without PSYNC, so leave out --finish: stop its clients, and then type finish"
+            ));
+        }
+        try_events(&mut source)?;
         println!(
             "{server} is followed without PSYNC, by its keyspace events: notify-keyspace-events must be KEA there"
         );
@@ -128,6 +131,19 @@ fn import(
         check_types(&mut source).map_err(|why| format!("{why}. Nothing was dropped"))?;
     }
     run(Box::new(source), target, marker, choices)
+}
+
+/// Fails before the target is changed, if the source refuses what is needed of it.
+fn try_events(source: &mut dyn Side) -> Result<(), String> {
+    for primary in source.primaries() {
+        feed::events::try_subscription(&primary.server)?;
+        for words in [&["SCAN", "0"], &["DUMP", "haypile:probe"], &["PTTL", "haypile:probe"]] {
+            if let Some(why) = primary.ask(0, words).err().filter(|why| forbids_command(why)) {
+                return Err(format!("{} is needed, but {why}", words[0]));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails at a key that would end the import.
@@ -175,7 +191,7 @@ fn run(
     let claimed = marker.claim(&mut *source, &mut *target, choices.replace)?;
     let (from, to) = (source.name(), target.name());
     let copier = Copier::new(source, target, (marker.name(), claimed), choices.skip_unsupported);
-    match follow(&mut Follower::new(copier, marker)?, choices.finish) {
+    match follow(&mut Follower::new(copier, marker)?, choices) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Ended::Stopped) => {
             println!("ended. Nothing has changed in {from}, and {to} follows it no longer");
@@ -186,11 +202,12 @@ fn run(
 }
 
 /// Returns when the clients can switch.
-fn follow(follower: &mut Follower, finishes: bool) -> Result<(), Ended> {
+fn follow(
+    follower: &mut Follower,
+    Choices { finish: finishes, trust_events, .. }: Choices,
+) -> Result<(), Ended> {
     let (typed, mut announced, to) = (typed(), None, follower.copier.target.name());
-    // Only the operator knows whether the clients have stopped, or merely have nothing to write for a moment.
     let (reads_events, mut verified) = (follower.reads_events(), None);
-    let finishes = finishes && !reads_events;
     let hint = match (finishes, reads_events) {
         (true, _) => "",
         (false, false) => ". Type finish to move the service there",
@@ -212,7 +229,7 @@ fn follow(follower: &mut Follower, finishes: bool) -> Result<(), Ended> {
         }
         if finishes || typed.swap(false, Ordering::Relaxed) {
             let done = match reads_events {
-                true => quiet_cutover::finish(follower, &mut verified),
+                true => quiet_cutover::finish(follower, trust_events, &mut verified),
                 false => cutover::finish(follower),
             };
             match done {

@@ -2,8 +2,8 @@
 //! clients, and this checks that they have stopped.
 //!
 //! Events prove nothing: the server may publish only some classes of them, and some commands raise none. So all keys are
-//! compared after the last write. Only if a comparison under load has just shown the events to be complete, a short one is
-//! enough, which keeps the stop of a large service short.
+//! compared after the last write. A short comparison is enough only if the operator vouches for the events, and one under
+//! load has just found nothing that they had missed.
 
 use super::activity::Activity;
 use super::follow::Follower;
@@ -29,7 +29,7 @@ impl Seen {
     }
 
     fn has_writes_since(&self, before: &Seen) -> bool {
-        self.activity != before.activity || self.events != before.events
+        self.activity.has_writes_since(&before.activity) || self.events != before.events
     }
 
     /// Whether nothing is known to have happened that events would miss.
@@ -43,7 +43,11 @@ impl Seen {
 
 /// `verified`: the beginning of the last comparison, if events had named all that it found. After `Ended::Lost`, a later
 /// attempt may succeed.
-pub fn finish(follower: &mut Follower, verified: &mut Option<Seen>) -> Result<(), Ended> {
+pub fn finish(
+    follower: &mut Follower,
+    trusts_events: bool,
+    verified: &mut Option<Seen>,
+) -> Result<(), Ended> {
     follower.settle()?;
     let compared = match verified.take() {
         Some(since) => compare_some(follower, since, verified)?,
@@ -53,12 +57,13 @@ pub fn finish(follower: &mut Follower, verified: &mut Option<Seen>) -> Result<()
         Some(keys) => println!(
             "{keys} keys were compared after the last write. For the others, the earlier comparison and the events count"
         ),
-        None => compare_all(follower, verified)?,
+        None => compare_all(follower, trusts_events, verified)?,
     }
     follower.marker.remove(&mut *follower.copier.target)?;
     let (from, to) = (follower.copier.source.name(), follower.copier.target.name());
     println!("Everything is in {to}. Send the clients there now.");
     println!("Nothing keeps them from writing to {from}, and what they write there from now on is lost");
+    println!("Do not run this import again: it would undo what they write to {to}");
     Ok(())
 }
 
@@ -84,11 +89,18 @@ fn compare_some(
     Ok(Some(keys))
 }
 
-fn compare_all(follower: &mut Follower, verified: &mut Option<Seen>) -> Result<(), Ended> {
+fn compare_all(
+    follower: &mut Follower,
+    trusts_events: bool,
+    verified: &mut Option<Seen>,
+) -> Result<(), Ended> {
     let (before, began) = (Seen::now(follower)?, Instant::now());
     follower.ask_for_comparison();
     follower.settle()?;
     let after = observe(follower, began)?;
+    if after.disruptions != before.disruptions {
+        return Err(Ended::Lost("the comparison was interrupted".into()));
+    }
     let is_all_named = follower.copier.unnamed.is_empty();
     if !after.has_writes_since(&before) {
         // Without the counter, keys that differ are the only sign of writes that raise no event.
@@ -100,11 +112,14 @@ fn compare_all(follower: &mut Follower, verified: &mut Option<Seen>) -> Result<(
         println!("all keys were compared after the last write");
         return Ok(());
     }
+    let seconds = began.elapsed().as_secs();
+    if !trusts_events {
+        return Err(still_written(follower, &format!("about {seconds} seconds")));
+    }
     if is_all_named && after.events > before.events && after.has_only_events_since(&before) {
         *verified = Some(before);
         return Err(still_written(follower, "a few seconds"));
     }
-    let seconds = began.elapsed().as_secs();
     Err(still_written(
         follower,
         &format!("about {seconds} seconds, since its events do not show every write"),

@@ -33,6 +33,11 @@ impl NodeOptions {
         self.server.access()
     }
 
+    /// See `Named::share_encryption`.
+    pub fn share_encryption(&mut self) {
+        self.server.share_encryption();
+    }
+
     /// Fails for a directory without data, in which a node would create an empty data set.
     pub fn existing(self) -> Result<NodeOptions, String> {
         if let Some(dir) = &self.data_dir {

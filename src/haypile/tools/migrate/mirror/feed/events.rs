@@ -23,6 +23,9 @@ const HELD_MAX_BYTES: usize = 128 << 20;
 /// What a key costs besides its name.
 const KEY_BYTES: usize = 64;
 
+/// ElastiCache itself keeps the time there.
+const ELASTICACHE_KEY: &[u8] = b"ElastiCacheMasterReplicationTimestamp";
+
 /// The keys that events have named.
 #[derive(Default)]
 pub struct NamedKeys {
@@ -30,6 +33,8 @@ pub struct NamedKeys {
     /// How many of the events came from clients, and not from expiry or eviction.
     pub writes: u64,
     bytes: usize,
+    /// The key of the last event, if that was the expiry of a field. With its last field the key is deleted.
+    lost_field: Option<DbKey>,
 }
 
 impl NamedKeys {
@@ -39,7 +44,12 @@ impl NamedKeys {
         if event == b"keymiss" {
             return;
         }
-        self.writes += u64::from(!matches!(event, b"expired" | b"hexpired" | b"evicted"));
+        if event != b"del" || self.lost_field.as_ref() != Some(&name) {
+            let is_servers =
+                matches!(event, b"expired" | b"hexpired" | b"evicted") || name.key == ELASTICACHE_KEY;
+            self.writes += u64::from(!is_servers);
+            self.lost_field = (event == b"hexpired").then(|| name.clone());
+        }
         let bytes = KEY_BYTES + name.key.len();
         self.bytes += if self.names.insert(name) { bytes } else { 0 };
     }
@@ -55,6 +65,14 @@ fn parse<'m>(channel: &'m [u8], message: &'m [u8]) -> Option<(DbKey, &'m [u8])> 
         _ => return None,
     };
     Some((DbKey { db: db.parse().ok()?, key: key.to_vec() }, event))
+}
+
+/// Fails if the server would not give its events.
+pub fn try_subscription(server: &Server) -> Result<(), String> {
+    server
+        .ask_once(ANSWER_WAIT, &SUBSCRIBE)
+        .map(drop)
+        .map_err(|why| format!("{server} gives no events: {why}"))
 }
 
 /// The position is the last value of `marks` from before which all events are passed on.
@@ -126,6 +144,9 @@ mod tests {
         keys.note(b"__keyspace@3__:a__:\xff", b"set");
         keys.note(b"__keyevent@3__:set", b"a__:\xff");
         keys.note(b"__keyevent@0__:expired", b"b");
+        ["hexpired", "hexpired", "del", "del"]
+            .iter()
+            .for_each(|of| keys.note(b"__keyspace@0__:b", of.as_bytes()));
         keys.note(b"__keyspace@0__:c", b"keymiss");
         keys.note(b"__keyboard__:d", b"set");
         let expected = [DbKey { db: 3, key: b"a__:\xff".into() }, DbKey { db: 0, key: b"b".into() }];

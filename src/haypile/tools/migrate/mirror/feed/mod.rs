@@ -2,7 +2,7 @@
 //! beginning on, and no snapshot. One that is lost is not resumed, but replaced.
 
 mod capture;
-mod events;
+pub mod events;
 pub mod record;
 mod redis;
 

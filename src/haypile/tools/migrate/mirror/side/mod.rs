@@ -52,6 +52,11 @@ pub trait Side {
     /// The links that together carry all writes.
     fn subscriptions(&self) -> Vec<Subscription>;
 
+    /// Whether it is followed by its keyspace events.
+    fn reads_events(&self) -> bool {
+        false
+    }
+
     /// Where SCAN has to be sent to find all keys.
     fn databases(&self) -> Vec<(Address, u32)>;
 

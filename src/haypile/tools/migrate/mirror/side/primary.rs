@@ -1,5 +1,6 @@
 //! A connection to one primary, and requests on single keys that are spread over several.
 
+use crate::tools::migrate::source::redis::client::forbids_command;
 use crate::tools::migrate::target::by_key::{DbKey, SENT_BYTES};
 use crate::tools::migrate::target::connection::{Connection, at_once};
 use dial::access::Server;
@@ -130,9 +131,7 @@ pub fn send(primaries: &mut [Primary], requests: &[(Option<usize>, &Request<'_>)
 
 /// Whether this error will come again until the operator changes permissions, limits or functions.
 pub fn is_permanent(why: &str) -> bool {
-    const PERMANENT: [&str; 8] = [
-        "NOPERM ",
-        "ERR unknown command",
+    const PERMANENT: [&str; 6] = [
         "longer than reply-max-bytes",
         "a cluster shares at most",
         "ERR Error compiling",
@@ -140,7 +139,8 @@ pub fn is_permanent(why: &str) -> bool {
         "ERR Engine",
         "payload version or checksum",
     ];
-    PERMANENT.iter().any(|text| why.contains(text)) && !why.contains("FUNCTION LOAD timeout")
+    forbids_command(why)
+        || PERMANENT.iter().any(|text| why.contains(text)) && !why.contains("FUNCTION LOAD timeout")
 }
 
 /// Whether this error says that a server cannot have the database.

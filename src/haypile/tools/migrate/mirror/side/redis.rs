@@ -9,7 +9,7 @@ use crate::tools::migrate::compare;
 use crate::tools::migrate::mirror::feed::{Protocol, Subscription};
 use crate::tools::migrate::source::VALUE_MAX_BYTES;
 use crate::tools::migrate::source::link::Ended;
-use crate::tools::migrate::source::redis::client::{Info, KeyValue};
+use crate::tools::migrate::source::redis::client::{Info, KeyValue, lacks_command};
 use crate::tools::migrate::target::by_key::{DbKey, Step};
 use dial::access::Server;
 use dial::client::Reply;
@@ -105,7 +105,7 @@ impl Redis {
         let mut names = BTreeSet::new();
         for primary in &mut self.primaries {
             match primary.ask(0, &["FT._LIST"]) {
-                Err(why) if why.contains("ERR unknown command") => {}
+                Err(why) if lacks_command(&why) => {}
                 listed => names.extend(listed?.items().iter().map(Reply::text)),
             }
         }
@@ -178,15 +178,27 @@ impl Redis {
         if master.node.is("fail") {
             return Err(Ended::Lost(format!("{address} has failed")));
         }
-        let info = Info::parse(&primary.info("default").map_err(Ended::Lost)?);
+        let text = primary.info("default").map_err(Ended::Lost)?;
+        if !text.contains("# Keyspace") {
+            return Err(Ended::Failed(format!(
+                "the INFO of {address} does not say which databases have keys"
+            )));
+        }
+        let info = Info::parse(&text);
         if info.field("role") != "master" {
+            if !self.is_cluster {
+                // The name of a managed service soon leads to the new master.
+                *primary = Primary::new(primary.server.clone());
+            }
             return Err(Ended::Lost(format!("{address} is a replica")));
         }
         let before = master.info.as_ref().unwrap_or(&info);
         let evicted = |info: &Info| info.field("evicted_keys").parse::<u64>().unwrap_or(0);
         match self.role {
             Role::Source
-                if before.field("run_id") != info.field("run_id") && !master.node.slots.is_empty() =>
+                if before.field("run_id") != info.field("run_id")
+                    && !master.node.slots.is_empty()
+                    && !has_taken_over(&info, before) =>
             {
                 return Err(keys_lost(&format!("{address} has been restarted without a failover")));
             }
@@ -322,6 +334,16 @@ enum Route {
     Asking(usize),
 }
 
+/// Whether a server was a replica of the one that answered before. A master that has restarted names its earlier history
+/// too, but it has not run for as long.
+fn has_taken_over(info: &Info, before: &Info) -> bool {
+    let number = |info: &Info, name| info.field(name).parse::<u64>().ok();
+    let now_s = |info| Some(number(info, "server_time_usec")? / 1_000_000);
+    let began_s = now_s(info).zip(number(info, "uptime_in_seconds")).map(|(now, up)| now.saturating_sub(up));
+    info.field("master_replid2") == before.field("master_replid")
+        && began_s.is_some_and(|began_s| Some(began_s + 1) < now_s(before))
+}
+
 impl Side for Redis {
     fn name(&self) -> &'static str {
         if self.is_cluster { "the Redis Cluster" } else { "the Redis" }
@@ -366,6 +388,10 @@ impl Side for Redis {
             protocol: self.protocol.clone(),
         };
         self.primaries.iter().map(of).collect()
+    }
+
+    fn reads_events(&self) -> bool {
+        self.protocol == Protocol::Events
     }
 
     fn databases(&self) -> Vec<(Address, u32)> {

@@ -104,6 +104,18 @@ impl Info {
     }
 }
 
+/// Whether an error says that a server lacks a command. Managed services have words of their own for that.
+pub fn lacks_command(why: &str) -> bool {
+    const WORDS: [&str; 5] = ["unknown command", "not allowed", "not supported", "unsupported", "disabled"];
+    why.split_once("ERR ")
+        .is_some_and(|(_, why)| WORDS.iter().any(|of| why.to_ascii_lowercase().contains(of)))
+}
+
+/// Whether it says that, or that this user may not use the command.
+pub fn forbids_command(why: &str) -> bool {
+    why.contains("NOPERM ") || lacks_command(why)
+}
+
 pub struct RedisSource {
     pub server: Server,
     client: Option<Client>,
