@@ -381,7 +381,7 @@ fn orders_from_the_page_are_done_and_shown() {
 }
 
 /// What the admin port answers, with its headers. It may close the connection before it has read everything.
-fn said(server: &Server, line: &str, headers: &str, body: &str) -> String {
+pub fn said(server: &Server, line: &str, headers: &str, body: &str) -> String {
     let address = server.admin_address();
     let mut stream = TcpStream::connect(address).expect("the admin port listens");
     let head = format!("{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n");

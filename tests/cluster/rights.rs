@@ -1,5 +1,8 @@
 //! What users may do who are confined to some tables of a cluster.
 
+use crate::console::said;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
@@ -122,4 +125,111 @@ fn every_command_without_keys_is_decided_for_confined_users() {
         ["orders", "confined"].map(|user| allowed_without_keys(&cluster.nodes[0], user));
     assert_eq!(of_table, names(FOR_A_TABLE));
     assert_eq!(&of_database - &of_table, names(FOR_ALL_COMMANDS));
+}
+
+/// From the fewest rights to all. `operator` may use all databases, but not change users or parameters.
+const USERS: [&str; 4] = ["orders", "confined", "operator", "admin"];
+
+fn cluster_with_all_users() -> Cluster {
+    let cluster = cluster();
+    for rules in ["operator on >secret ~* &* +@all -acl -config", "admin on >secret ~* &* +@all"] {
+        assert_eq!(cluster.nodes[0].client().ask(&format!("ACL SETUSER {rules}")), Value::ok());
+    }
+    cluster
+}
+
+/// Each call of the registry, and the first of `USERS` who may make it. VOTE stands for a vote of Raft.
+const CALLS: [(&str, &str); 19] = [
+    (r#""Who""#, "confined"),
+    (r#""Read""#, "confined"),
+    (r#"{"Get":["map/0"]}"#, "confined"),
+    (r#"{"Get":["~users"]}"#, "admin"),
+    (r#"{"KeepAlive":""}"#, "confined"),
+    (r#"{"KeepAlive":"lease"}"#, "operator"),
+    (r#"{"Change":{"Swap":{"unchanged":[],"entries":[["map/0",""]]}}}"#, "operator"),
+    (r#"{"Change":{"Swap":{"unchanged":[],"entries":[["~users",""]]}}}"#, "admin"),
+    (r#"{"Change":{"Remove":"map/0"}}"#, "operator"),
+    (r#"{"Change":{"Remove":"shared"}}"#, "admin"),
+    (r#"{"Change":{"Lease":["lease",1]}}"#, "operator"),
+    (r#"{"Change":{"End":"lease"}}"#, "operator"),
+    (r#"{"Join":{"id":1,"address":"","servers":[]}}"#, "admin"),
+    (r#"{"ChangeVoters":{"from":[],"to":{}}}"#, "admin"),
+    (r#"{"Invite":{"servers":[],"nodes":[]}}"#, "admin"),
+    (r#"{"Append":[1,{"vote":VOTE,"entries":[]}]}"#, "admin"),
+    (r#"{"Vote":[1,{"vote":VOTE}]}"#, "admin"),
+    (r#"{"Install":[1,VOTE,META,{"content":CONTENT,"leases":{}}]}"#, "admin"),
+    (r#"{"Get":["shared"]}"#, "admin"),
+];
+
+#[test]
+fn every_call_of_the_registry_is_decided_for_each_kind_of_user() {
+    let cluster = cluster_with_all_users();
+    // A call that is let through does nothing, because it names another cluster.
+    let call = |user: &str, ask: &str| {
+        let ask = ask
+            .replace("VOTE", r#"{"leader_id":{"term":1,"node_id":1,"voted_for":1},"committed":false}"#)
+            .replace(
+                "META",
+                r#"{"last_membership":{"membership":{"configs":[],"nodes":{}}},"snapshot_id":""}"#,
+            )
+            .replace("CONTENT", r#"{"revision":0,"entries":{}}"#);
+        let request = format!(r#"{{"cluster":"another","ask":{ask}}}"#);
+        log_in(&cluster.nodes[0], user).must(&args!["HAYPILE-REGISTRY", request]).error_text()
+    };
+    for (ask, first) in CALLS {
+        let (refused, allowed) = USERS.split_at(USERS.iter().position(|user| *user == first).unwrap());
+        refused.iter().for_each(|user| assert!(call(user, ask).starts_with("NOPERM"), "{user}: {ask}"));
+        for user in allowed {
+            let said = call(user, ask);
+            assert!(said.contains("not another"), "{user}: {ask}: {said}");
+        }
+    }
+    // The error for an unknown call names all that there are.
+    for unknown in [r#""None""#, r#"{"Change":"None"}"#] {
+        let said = call("admin", unknown);
+        let names: Vec<_> = said.split('`').skip(3).step_by(2).collect();
+        let is_listed = |name: &&str| CALLS.iter().any(|(ask, _)| ask.contains(&format!(r#""{name}""#)));
+        assert!(names.len() >= 4 && names.iter().all(is_listed), "{said}");
+    }
+}
+
+/// These show no keys, clients or users, and change nothing.
+const OPEN_ROUTES: [&str; 6] = ["/api/events", "/api/history", "/api/now", "/healthz", "/metrics", "/readyz"];
+const GUARDED_ROUTES: [(&str, &str); 3] =
+    [("GET", "/api/clients"), ("POST", "/api/orders"), ("GET", "/api/top")];
+
+#[test]
+fn every_route_is_decided_for_each_kind_of_user() {
+    let cluster = cluster_with_all_users();
+    let node = &cluster.nodes[0];
+    // Otherwise whoever is on the machine may do everything anyway.
+    assert_eq!(node.client().ask("ACL SETUSER default >secret"), Value::ok());
+    let status = |method: &str, route: &str, user: Option<&str>| {
+        let login =
+            user.map(|user| format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:secret"))));
+        let headers =
+            format!("X-Haypile: 1\r\nContent-Type: application/json\r\n{}", login.unwrap_or_default());
+        said(node, &format!("{method} {route}"), &headers, "")[9..12].to_owned()
+    };
+    for (method, route) in GUARDED_ROUTES {
+        for user in [None].into_iter().chain(USERS.map(Some)) {
+            let status = status(method, route, user);
+            assert_eq!(
+                ["401", "403"].contains(&&*status),
+                user != Some("admin"),
+                "{route}, {user:?}: {status}"
+            );
+        }
+    }
+    for route in OPEN_ROUTES {
+        assert_eq!(
+            [status("GET", route, None), status("POST", route, Some("admin"))],
+            ["200", "405"],
+            "{route}"
+        );
+    }
+    let source = include_str!("../../src/haypile/adminport/mod.rs");
+    let routes: BTreeSet<_> =
+        source.split('"').filter(|text| text.starts_with('/') && !text.contains(' ')).collect();
+    assert_eq!(routes, OPEN_ROUTES.into_iter().chain(GUARDED_ROUTES.map(|(_, route)| route)).collect());
 }
