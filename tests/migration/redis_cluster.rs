@@ -552,3 +552,20 @@ fn a_repeated_import_keeps_the_keys_at_which_it_has_ended() {
     fails(start(), "\"order\" in database 5");
     assert_eq!(other.ask("GET order"), Value::bulk("1"));
 }
+
+#[test]
+fn an_export_replaces_nothing_in_a_redis_that_lacks_a_module() {
+    let (redis, cluster) = (Server::start(Options::redis()), single_node());
+    redis.client().ask("SET old 1");
+    let mut client = cluster.nodes[0].client();
+    client.must_all(&[args!["SET", "old", "2"], args!["JSON.SET", "document", "$", "1"]]);
+    let options = ["--to", &redis.address().to_string(), "--replace"];
+    fails(Program::start("export", &cluster.url, &options), "Nothing was dropped");
+    assert_eq!(
+        [redis.client().ask("GET old"), redis.client().ask("DBSIZE")],
+        [Value::bulk("1"), Value::Int(1)]
+    );
+    client.ask("DEL document");
+    finish(Program::start("export", &cluster.url, &options));
+    assert_eq!(redis.client().ask("GET old"), Value::bulk("2"));
+}

@@ -38,7 +38,7 @@ mod side;
 
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
-use super::source::redis::client::{forbids_command, parse_scan};
+use super::source::redis::client::{forbids_command, lacks_command, parse_scan};
 use super::target::by_key::DbKey;
 use crate::tools::operator::typed;
 use copy::Copier;
@@ -128,7 +128,12 @@ fn import(
     }
     if choices.replace && !choices.skip_unsupported && !marker::random_keys(&mut *target)?.is_empty() {
         println!("checking the types of all keys, before anything is dropped");
-        check_types(&mut source).map_err(|why| format!("{why}. Nothing was dropped"))?;
+        let known = [&TYPES[..], &MODULE_TYPES.map(|(kind, _)| kind)].concat();
+        if let Some(key) = key_of_other_type(&mut source, &known)? {
+            return Err(format!(
+                "haypile does not support {key}: {SKIP_OPTION} leaves it out. Nothing was dropped"
+            ));
+        }
     }
     run(Box::new(source), target, marker, choices)
 }
@@ -146,10 +151,12 @@ fn try_events(source: &mut dyn Side) -> Result<(), String> {
     Ok(())
 }
 
-/// Fails at a key that would end the import.
-fn check_types(source: &mut dyn Side) -> Result<(), String> {
-    const KNOWN: [&str; 9] =
-        ["none", "string", "list", "set", "zset", "hash", "stream", "ReJSON-RL", "MBbloom--"];
+const TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
+/// Each with a command that shows whether a server has the module.
+const MODULE_TYPES: [(&str, &str); 2] = [("ReJSON-RL", "JSON.TYPE"), ("MBbloom--", "BF.CARD")];
+
+/// Describes a key that would end the migration.
+fn key_of_other_type(source: &mut dyn Side, known: &[&str]) -> Result<Option<String>, String> {
     for (address, db) in source.databases() {
         let mut cursor = b"0".to_vec();
         loop {
@@ -160,10 +167,8 @@ fn check_types(source: &mut dyn Side) -> Result<(), String> {
                 names.iter().map(|name| Request::new(name, &[&b"TYPE"[..], &name.key])).collect();
             for (name, answer) in names.iter().zip(source.ask(&requests)) {
                 let kind = answer.map_err(|why| format!("key {name}: {why}"))?.replies[0].text();
-                if !KNOWN.contains(&&*kind) {
-                    return Err(format!(
-                        "haypile does not support key {name} of type {kind}: {SKIP_OPTION} leaves it out"
-                    ));
+                if !known.contains(&&*kind) {
+                    return Ok(Some(format!("key {name} of type {kind}")));
                 }
             }
             if next == b"0" {
@@ -172,13 +177,25 @@ fn check_types(source: &mut dyn Side) -> Result<(), String> {
             cursor = next;
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Exports to `server`, or to the Redis Cluster of which it is a node.
 pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<ExitCode, String> {
-    let (source, target) =
+    let (mut source, mut target) =
         (Haypile::open(of, Role::Source)?, Redis::open(server, Role::Target, Protocol::Redis)?);
+    if choices.replace && !marker::random_keys(&mut target)?.is_empty() {
+        // Without arguments, the command only answers an error.
+        let mut has =
+            |command| !target.primaries()[0].ask(0, &[command]).is_err_and(|why| lacks_command(&why));
+        let modules: Vec<_> = MODULE_TYPES.into_iter().filter(|of| has(of.1)).map(|(kind, _)| kind).collect();
+        if modules.len() < MODULE_TYPES.len() {
+            println!("checking the types of all keys, before anything is dropped");
+            if let Some(key) = key_of_other_type(&mut source, &[&TYPES[..], &modules].concat())? {
+                return Err(format!("{} lacks the module for {key}. Nothing was dropped", target.name()));
+            }
+        }
+    }
     run(Box::new(source), Box::new(target), Marker::of_export(), choices)
 }
 
