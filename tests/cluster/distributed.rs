@@ -386,14 +386,18 @@ fn events_invalidations_and_wait_follow_a_transaction() {
 }
 
 #[test]
-fn a_field_that_no_link_can_carry_is_refused() {
+fn a_field_that_no_link_can_carry_is_renamed_in_pieces_but_not_read() {
     let (cluster, [a, b, _]) =
         spread_with(&Options::shards(1).memory_budget("2GiB").with(&["--cluster-copies", "1"]));
     let mut client = cluster.nodes[1].client();
     client.set_timeout(Duration::from_secs(60));
     assert_eq!(client.must(&args!["HSET", b, "field", vec![7; 129 << 20]]), Value::Int(1));
-    let said = cluster.nodes[0].client().ask(&format!("RENAME {b} {a}")).error_text();
+    let mut client = cluster.nodes[2].client();
+    client.set_timeout(Duration::from_secs(60));
+    let said = exec(&mut client, &[format!("HGET {b} field"), format!("DEL {a}")]).error_text();
     assert!(said.contains("64 MiB"), "{said}");
+    assert_eq!(client.ask(&format!("RENAME {b} {a}")), Value::ok());
+    assert!(cluster.nodes[0].client().ask(&format!("HGET {a} field")) == Value::bulk(vec![7; 129 << 20]));
 }
 
 #[test]
