@@ -457,7 +457,7 @@ impl Tasks {
             let shard = &mut local.of_mut(task.call.shard).shard;
             if matches!(task.waits_for, WaitsFor::LatchesForPool)
                 && obstacle(shard, &task.call.call(), task.sender()).is_none()
-                && !context.is_incomplete(|| LatchTarget::Keys(task.call.call().key_names()))
+                && !context.is_incomplete_for(&task.call.call())
             {
                 self.run_on_pool(id, shard, context);
             } else {

@@ -97,7 +97,7 @@ pub(super) fn attempt_next(
     if local.shard.has_failed() {
         return Attempt::Done(ClientError::DISK_FAILED.into(), LogWait::NONE);
     }
-    if context.is_incomplete(|| LatchTarget::Keys(call.key_names())) {
+    if context.is_incomplete_for(call) {
         return Attempt::Done(ClientError::INCOMPLETE.into(), LogWait::NONE);
     }
     if let Some(obstacle) = obstacle(&local.shard, call, sender) {
