@@ -572,7 +572,8 @@ fn an_import_ends_before_it_writes_into_a_table_of_others() {
 
 #[test]
 fn nothing_is_replaced_unless_the_source_can_be_followed() {
-    let source = redis(&"--user default on nopass ~* &* +@all -psync -sync".split(' ').collect::<Vec<_>>());
+    let source =
+        redis(&"--user default on nopass ~* &* +@all -psync -sync -dump".split(' ').collect::<Vec<_>>());
     let cluster = Cluster::of(1);
     assert_eq!(cluster.client().ask("SET ours 1"), Value::ok());
     let mut import = cluster.import(&["--from", &source.address().to_string(), "--replace"]);
