@@ -2,7 +2,7 @@
 
 use haypile_tests::args;
 use haypile_tests::filling::{MIB, OOM, each, existing, fill, fill_until_oom, noise, peak};
-use haypile_tests::harness::{Client, Options, Value};
+use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 
@@ -27,6 +27,12 @@ fn tenant_of(cluster: &Cluster) -> Client {
     tenant
 }
 
+fn used_bytes(node: &Server) -> u64 {
+    let info = node.client().info_text();
+    let (_, rest) = info.split_once("table1:used_data_bytes=").expect("the table has a bound");
+    rest.split(',').next().unwrap().parse().unwrap()
+}
+
 #[test]
 fn no_kind_of_write_takes_a_table_far_above_its_bound() {
     const SCRIPT: &str = "return redis.call('set', KEYS[1], ARGV[1])";
@@ -44,9 +50,11 @@ fn no_kind_of_write_takes_a_table_far_above_its_bound() {
         assert_eq!(tenant.ask("FLUSHDB"), Value::ok());
         for node in &cluster.nodes {
             eventually("the table is empty", || {
-                node.client().info_text().contains("table1:used_data_bytes=0,")
+                // FLUSHDB keeps the decisions of recent transactions, and they count with the blocks that they lie in.
+                used_bytes(node) < 2 * VALUE_BYTES as u64
             });
         }
+        assert_eq!(existing(&mut tenant, "k", 0..2000), 0);
     }
 }
 
