@@ -7,6 +7,7 @@ use haypile_tests::harness::{Client, Options, Server, Value, installed};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, replicate};
 use haypile_tests::redis_data::{same_keys, same_values};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -199,45 +200,143 @@ fn a_transaction_that_runs_again_does_not_trip_its_own_watch() {
     assert!(exec(&mut client, &["DEL live".into()]).is_nil());
 }
 
-/// Which of the two keys has the hash, whole.
-fn holder(node: &Server, keys: [&str; 2], fields: usize) -> usize {
-    let mut client = node.client();
-    client.set_timeout(Duration::from_secs(60));
-    let mut lengths = [None; 2];
-    eventually("both are served", || {
-        let both = exec(&mut client, &keys.map(|key| format!("HLEN {key}")));
-        lengths = [0, 1].map(|at| both.error_text().is_empty().then(|| both.items()[at].int()).flatten());
-        lengths.iter().all(Option::is_some)
-    });
-    let at = usize::from(lengths[0] == Some(0));
-    assert_eq!((lengths[at], lengths[1 - at]), (Some(fields as i64), Some(0)));
-    assert_eq!(client.ask(&format!("HKEYS {}", keys[at])).items().len(), fields);
-    eventually("no other key is counted", || client.ask("DBSIZE") == Value::Int(1));
-    at
-}
+#[test]
+fn they_equal_those_of_redis_beside_changes_of_whole_databases() {
+    let Some(redis) = Options::redis_8().map(Server::start) else { return };
+    let programs: [&[&str]; 5] = [
+        &["SWAPDB 0 1", "SELECT 1", "COPY hash copy", "HGET copy 77", "HDEL copy 5", "SELECT 0"],
+        &["SELECT 1", "COPY copy other", "SWAPDB 1 0", "SELECT 0", "HGET other 78", "MOVE other 1"],
+        &["SELECT 1", "FLUSHDB", "SELECT 0", "RENAME copy kept", "COPY hash copy DB 1"],
+        &["SWAPDB 0 1", "FLUSHDB", "SELECT 1", "MOVE kept 0", "SELECT 0", "HGET kept 79"],
+        &["SELECT 1", "COPY hash lost", "MOVE hash 0", "FLUSHDB", "SWAPDB 0 1", "SELECT 0"],
+    ];
+    for shards in [1, 4] {
+        let mut node = Server::start(restless(shards));
+        let (copy, follower) = (Server::start(Options::shards(2)), Server::start(Options::redis()));
+        replicate(&copy, &node);
+        follower.client().must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+        eventually("it follows", || follower.client().info_text().contains("master_link_status:up"));
+        let mut both = [redis.client(), node.client()];
+        for client in &mut both {
+            assert_eq!(client.ask("FLUSHALL"), Value::ok());
+            fill(client, "hash", "hash", 0..20, 200);
+        }
+        let hashes = |server: &Server| {
+            let mut client = server.client();
+            let mut all = BTreeMap::new();
+            for table in 0..2 {
+                assert_eq!(client.ask(&format!("SELECT {table}")), Value::ok());
+                for key in client.ask("KEYS *").items().iter().map(Value::said) {
+                    all.insert((table, key.clone()), client.ask(&format!("HKEYS {key}")).items().len());
+                }
+            }
+            all
+        };
+        for lines in programs {
+            let lines: Vec<_> = lines.iter().map(|line| line.to_string()).collect();
+            let [theirs, ours] = both.each_mut().map(|client| exec(client, &lines));
+            assert_eq!(ours, theirs, "{lines:?}");
 
-/// Renames a hash back and forth, and calls `crash` at moments from early in the command to just after it.
-fn is_atomic<T>(nodes: &mut T, node: impl Fn(&T) -> &Server, keys: [&str; 2], crash: impl Fn(&mut T, u32)) {
-    let mut client = node(nodes).client();
-    fill(&mut client, "hash", keys[0], 0..200, 1000);
-    let began = Instant::now();
-    assert_eq!(client.ask(&format!("RENAME {} {}", keys[0], keys[1])), Value::ok());
-    let (took, mut at, mut undone) = (began.elapsed(), 1, 0);
-    for round in 0..6 {
-        let mut client = node(nodes).client();
-        client.begin(&args!["RENAME", keys[at], keys[1 - at]]);
-        sleep(took * (round + 1) / 5);
-        let is_done = client.has_reply() && client.read().unwrap() == Value::ok();
-        crash(nodes, round);
-        let now_at = holder(node(nodes), keys, 200 * BATCH);
-        assert!(!is_done || now_at != at, "an answered RENAME is undone");
-        (undone, at) = (undone + u32::from(now_at == at), now_at);
+            assert_eq!(hashes(&node), hashes(&redis), "{lines:?}");
+            for server in [&copy, &follower] {
+                eventually(&format!("all have the result of {lines:?}"), || hashes(server) == hashes(&redis));
+            }
+        }
+        node.kill9();
+        node.restart();
+        assert_eq!(hashes(&node), hashes(&redis));
     }
-    assert!(undone > 0, "no crash was in time");
 }
 
 #[test]
-fn a_crash_leaves_one_of_the_two_keys() {
+fn a_value_that_would_have_to_be_held_after_flushdb_is_refused() {
+    let node = Server::start(small_budget());
+    let mut client = node.client();
+    fill(&mut client, "hash", "live", 0..200, 1000);
+    let lines = ["SELECT 1", "SET old 1", "SELECT 0"];
+    lines.iter().for_each(|line| assert_eq!(client.ask(line), Value::ok()));
+    let lines = ["SELECT 1", "FLUSHDB", "SELECT 0", "COPY live kept DB 1", "DEL live"].map(String::from);
+    let refusal = exec(&mut client, &lines);
+    assert!(refusal.error_text().contains("after FLUSHDB"), "{refusal:?}");
+    let mut client = node.client();
+    assert_eq!(client.ask("HLEN live"), Value::Int(20_000));
+    assert_eq!((client.ask("SELECT 1"), client.ask("KEYS *").items().len()), (Value::ok(), 1));
+}
+
+#[test]
+fn a_script_that_lacks_a_key_holds_no_value_meanwhile() {
+    let node = Server::start(small_budget());
+    let mut client = node.client();
+    fill(&mut client, "hash", "live", 0..1300, 1000);
+    std::fs::write(format!("/proc/{}/clear_refs", node.pid()), "5").unwrap();
+    let script = "redis.call('COPY', KEYS[1], KEYS[2])
+        redis.call('GET', 'undeclared')
+        return redis.call('COPY', KEYS[1], KEYS[2], 'REPLACE')";
+    assert_eq!(client.must(&args!["EVAL", script, "2", "live", "kept"]), Value::Int(1));
+    assert!(node.peak_data_bytes() / MIB <= 96 * 13 / 10, "{} MiB", node.peak_data_bytes() / MIB);
+    assert_eq!(client.ask("HLEN kept"), Value::Int(130_000));
+}
+
+/// How many elements each key has. They are all read, since a row alone would tell the number too.
+fn lengths(node: &Server, keys: [&str; 2], [count, read]: [&str; 2]) -> [usize; 2] {
+    let mut client = node.client();
+    client.set_timeout(Duration::from_secs(60));
+    let mut both = Value::ok();
+    eventually("both are served", || {
+        both = exec(&mut client, &keys.map(|key| format!("{count} {key}")));
+        both.error_text().is_empty() && both.items().iter().all(|length| length.int().is_some())
+    });
+    let lengths = [0, 1].map(|at| both.items()[at].int().unwrap() as usize);
+    assert_eq!(keys.map(|key| client.ask(&read.replace("KEY ", &format!("{key} "))).items().len()), lengths);
+    let existing = lengths.iter().filter(|length| **length > 0).count();
+    eventually("no other key is counted", || client.ask("DBSIZE") == Value::Int(existing as i64));
+    lengths
+}
+
+/// Has commands replace a small value by a large one, and calls `crash` at moments from early in each to just after it.
+fn is_atomic<T>(nodes: &mut T, node: impl Fn(&T) -> &Server, keys: [&str; 2], crash: impl Fn(&mut T, u32)) {
+    const ALL: usize = 200 * BATCH;
+    let [from, to] = keys;
+    let (hash, zset) = (["HLEN", "HVALS KEY "], ["ZCARD", "ZRANGE KEY 0 -1"]);
+    for (kind, line, reads, after) in [
+        ("hash", format!("RENAME {from} {to}"), hash, [0, ALL]),
+        ("hash", format!("COPY {from} {to} REPLACE"), hash, [ALL, ALL]),
+        ("zset", format!("ZUNIONSTORE {to} 1 {from}"), zset, [ALL, ALL]),
+    ] {
+        let prepare = |client: &mut Client| {
+            if client.ask(&format!("TYPE {from}")).said() != kind {
+                client.ask(&format!("DEL {from}"));
+                fill(client, kind, from, 0..200, 1000);
+            }
+            client.ask(&format!("DEL {to}"));
+            fill(client, kind, to, 0..1, 10);
+            // A crash may lose the last writes of a node that does not wait for its copies.
+            sleep(Duration::from_millis(100));
+        };
+        let mut client = node(nodes).client();
+        prepare(&mut client);
+        let began = Instant::now();
+        assert_eq!(client.ask(&line).error_text(), "");
+        let (took, mut undone) = (began.elapsed(), 0);
+        for (round, fifths) in (0..).zip([1, 3, 4, 6]) {
+            let mut client = node(nodes).client();
+            prepare(&mut client);
+            client.begin(&line.split(' ').map(Vec::from).collect::<Vec<_>>());
+            sleep(took * fifths / 5);
+            crash(nodes, round);
+            // If the client's node is still up, it goes on with the command.
+            client.set_timeout(Duration::from_secs(90));
+            let is_done = client.read().is_ok_and(|reply| reply.error_text().is_empty());
+            let found = lengths(node(nodes), keys, reads);
+            assert!(found == after || !is_done && found == [ALL, BATCH], "{line}: {found:?}");
+            undone += u32::from(found != after);
+        }
+        assert!(undone > 0, "no crash was in time for {line}");
+    }
+}
+
+#[test]
+fn a_crash_leaves_the_old_values_or_the_new() {
     for shards in [1, 4] {
         let crash = |node: &mut Server, _| {
             node.kill9();
@@ -248,7 +347,7 @@ fn a_crash_leaves_one_of_the_two_keys() {
 }
 
 #[test]
-fn a_crash_of_any_node_leaves_one_of_the_two_keys() {
+fn a_crash_of_any_node_leaves_the_old_values_or_the_new() {
     let (mut cluster, [_, b, c]) = spread_with(&Options::shards(1));
     let crash = |cluster: &mut Cluster, round: u32| {
         let node = &mut cluster.nodes[round as usize % 3];

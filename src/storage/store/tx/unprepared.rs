@@ -10,7 +10,7 @@ use super::{Change, Effect, KeyRef, Source, Sub, Subs, Tx, Visit};
 use crate::store::row::Version;
 use crate::store::transaction_records::{Marker, marker_of};
 use bytes::Bytes;
-use haypile_base::error::{ClientError, Stop};
+use haypile_base::error::{Again, ClientError, Stop};
 use haypile_base::knobs::Knob;
 use haypile_base::limits::large_values::{ELEMENT_BYTES, HELD_MAX_BYTES, RECORD_BYTES, RECORDS_AHEAD_MAX};
 use haypile_base::slot::{Slot, SlotHash, TableId};
@@ -117,14 +117,51 @@ impl Unprepared {
     }
 }
 
+/// What becomes of a new value that outgrows `HELD_MAX_BYTES`.
+enum Overflow {
+    /// Its elements are logged under the table that has the key's data until the commit, which may swap tables.
+    Log { all: Arc<Unprepared>, table: TableId, version: Version },
+    /// The transaction has emptied the key's table, whose new generation begins only with the commit. So the value is held,
+    /// up to the size of the longest string.
+    Refuse { all: Arc<Unprepared>, max_bytes: u64 },
+    /// The program lacks keys, so it may have no latch on this one, and nothing of this run will be kept.
+    RunAgain(Again),
+    /// The command cannot log before its commit.
+    Hold,
+}
+
+impl Overflow {
+    fn of(tx: &mut Tx<'_>, key: KeyRef<'_>) -> Overflow {
+        let Some(all) = tx.changes.unprepared.clone() else { return Overflow::Hold };
+        if let Err(Stop::Again(again)) = tx.check_latches() {
+            return Overflow::RunAgain(again);
+        }
+        let Some(KeyRef { table, .. }) = tx.stored(key) else {
+            return Overflow::Refuse { all, max_bytes: tx.scope.value_max_bytes };
+        };
+        let number = locked(&all.written).len() as u64;
+        if number >= Version::UNPREPARED {
+            return Overflow::Hold;
+        }
+        let index = tx.source.next_index(table, key.slot);
+        Overflow::Log { all, table, version: Version(index << u16::BITS | Version::UNPREPARED | number) }
+    }
+}
+
+fn too_large_after_flush(max_bytes: u64) -> Stop {
+    Stop::Client(ClientError::new(format!(
+        "ERR after FLUSHDB, a transaction or script can store values of up to {} MiB in that database: nothing was changed",
+        max_bytes >> 20
+    )))
+}
+
 /// Internal: the elements of a new value of a key. Each is put once. It does not borrow the `Tx`, so that it can be filled
 /// from a scan, but the next one must not be made before this one has ended.
 pub struct NewValue {
     table: TableId,
     slot: Slot,
     name: Blob,
-    /// None if all elements have to be held.
-    unprepared: Option<(Arc<Unprepared>, Version)>,
+    overflow: Overflow,
     /// For the marker.
     hash: SlotHash,
     now_ms: u64,
@@ -135,20 +172,11 @@ pub struct NewValue {
 
 impl NewValue {
     pub fn new(tx: &mut Tx<'_>, key: KeyRef<'_>) -> NewValue {
-        // After a FLUSHDB or a SWAPDB, the key's generation is known only at the commit. And a program that lacks keys may
-        // have no latch on this one.
-        let may_write = tx.table_changes() == 0 && !tx.lacks_keys();
-        let unprepared = tx.changes.unprepared.clone().filter(|_| may_write).and_then(|all| {
-            let number =
-                Some(locked(&all.written).len() as u64).filter(|number| *number < Version::UNPREPARED)?;
-            let index = tx.source.next_index(key.table, key.slot);
-            Some((all, Version(index << u16::BITS | Version::UNPREPARED | number)))
-        });
         NewValue {
             table: key.table,
             slot: key.slot,
             name: Blob::copied(key.name),
-            unprepared,
+            overflow: Overflow::of(tx, key),
             hash: tx.scope.hash,
             now_ms: tx.now_ms(),
             held: Vec::new(),
@@ -159,8 +187,17 @@ impl NewValue {
 
     pub fn put(&mut self, sub: &[u8], value: Bytes) -> Result<(), Stop> {
         let most = if self.records == 0 { HELD_MAX_BYTES } else { RECORD_BYTES };
-        if self.unprepared.is_some() && self.held_bytes >= Knob::UnpreparedBytes.lower(most) {
-            self.write(self.records % RECORDS_AHEAD_MAX == RECORDS_AHEAD_MAX - 1)?;
+        if self.held_bytes >= Knob::UnpreparedBytes.lower(most) {
+            match &self.overflow {
+                Overflow::Log { .. } => {
+                    self.write(self.records % RECORDS_AHEAD_MAX == RECORDS_AHEAD_MAX - 1)?
+                }
+                Overflow::Refuse { all, max_bytes } if self.held_bytes as u64 > *max_bytes => {
+                    return Err(all.refuse(too_large_after_flush(*max_bytes)));
+                }
+                Overflow::RunAgain(again) => return Err(Stop::Again(again.clone())),
+                Overflow::Refuse { .. } | Overflow::Hold => {}
+            }
         }
         self.held_bytes += ELEMENT_BYTES + sub.len() + value.len();
         self.held.push((Sub::from_slice(sub), value));
@@ -169,8 +206,9 @@ impl NewValue {
 
     /// Returns the version, for the row that the caller puts.
     pub fn finish(mut self, tx: &mut Tx<'_>) -> Result<Version, Stop> {
-        if let Some((_, version)) = self.unprepared.as_ref().filter(|_| self.records > 0) {
-            let version = *version;
+        if let Overflow::Log { version, .. } = self.overflow
+            && self.records > 0
+        {
             // The commit record may be in the log of another shard, and must not outlast the elements.
             return self.write(true).map(|()| version);
         }
@@ -181,16 +219,17 @@ impl NewValue {
     }
 
     fn write(&mut self, awaits_copies: bool) -> Result<(), Stop> {
-        let (all, version) = self.unprepared.as_ref().expect("only then elements are written");
-        let effect =
-            |name, change| Effect { table: self.table, slot: self.slot, name, change, existed: None };
+        let Overflow::Log { ref all, table, version } = self.overflow else {
+            unreachable!("only then elements are written")
+        };
+        let effect = |name, change| Effect { table, slot: self.slot, name, change, existed: None };
         let mut effects = Vec::with_capacity(self.held.len() + 1);
         if self.records == 0 {
-            locked(&all.written).push((self.table, self.name.clone(), *version));
+            locked(&all.written).push((table, self.name.clone(), version));
             let marker = Marker { index: version.index(), key: &self.name }.row(self.now_ms);
             effects.push(effect(marker_of(self.hash, self.slot, &self.name).into(), Change::Put(marker)));
         }
-        let element = |(sub, value)| Change::Element { version: *version, sub, value: Some(value) };
+        let element = |(sub, value)| Change::Element { version, sub, value: Some(value) };
         effects.extend(self.held.drain(..).map(|held| effect(self.name.clone(), element(held))));
         (self.held_bytes, self.records) = (0, self.records + 1);
         all.log.write(effects, awaits_copies).map_err(|stop| all.refuse(stop))?;
