@@ -6,6 +6,7 @@
 //! Code gets the time as an argument, so that tests can control it.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 fn since_epoch() -> Duration {
@@ -54,15 +55,29 @@ pub fn now_ms() -> u64 {
     since_epoch().as_millis() as u64
 }
 
-/// Internal: microseconds since the epoch. It returns when that microsecond is over, so whatever happens afterwards gets
-/// another one, on any thread.
+/// The number of nodes in the cluster in the high half, and this node's rank among them in the low half.
+static SHARE: AtomicU64 = AtomicU64::new(1 << u32::BITS);
+
+/// Internal: makes `distinct_us` differ from that of the other nodes, whatever their clocks say. Each node gives only the
+/// microseconds that leave its rank as the remainder.
+#[doc(hidden)]
+pub fn share_microseconds(rank: u32, nodes: u32) {
+    assert!(rank < nodes, "a node is one of the nodes");
+    SHARE.store(u64::from(nodes) << u32::BITS | u64::from(rank), Ordering::Relaxed);
+}
+
+/// Internal: microseconds since the epoch. It returns when the next one that this node may give is due, so whatever
+/// happens afterwards gets another one, on any thread.
 #[doc(hidden)]
 pub fn distinct_us() -> u64 {
-    let now_us = since_epoch().as_micros();
-    while since_epoch().as_micros() == now_us {
+    let share = SHARE.load(Ordering::Relaxed);
+    let (nodes, rank) = (share >> u32::BITS, u64::from(share as u32));
+    let period = || since_epoch().as_micros() as u64 / nodes;
+    let now = period();
+    while period() == now {
         std::hint::spin_loop();
     }
-    now_us as u64
+    now * nodes + rank
 }
 
 /// A reading of the monotonic clock as one number. It is cheaper than `Instant`, for measurements taken with

@@ -1,6 +1,6 @@
 //! TIME in scripts and transactions, on one node and on a cluster.
 
-use crate::distributed::all_primaries;
+use crate::distributed::{all_primaries, spread_with};
 use haypile_tests::args;
 use haypile_tests::harness::{Options, Server, Value};
 use std::collections::BTreeSet;
@@ -36,4 +36,20 @@ fn no_two_see_the_same_time(nodes: &[Server]) {
 fn a_rate_limiter_admits_as_many_as_its_limit() {
     no_two_see_the_same_time(&[Server::start(Options::shards(2))]);
     no_two_see_the_same_time(&all_primaries(3, &Options::shards(2)).nodes);
+}
+
+/// With another clock, a node would give other multiples of the number of nodes, but the same remainder.
+#[test]
+fn no_node_gives_a_time_that_another_could_give_by_its_clock() {
+    let (cluster, [a, b, _]) = spread_with(&Options::shards(1));
+    let script = "local now = redis.call('TIME') redis.call('SET', KEYS[1], 1) return now";
+    let requests = vec![args!["EVAL", script, "2", a, b]; 50];
+    let remainders = |node: &Server| -> BTreeSet<u64> {
+        let part = |reply: &Value, at: usize| reply.items()[at].said().parse::<u64>().unwrap();
+        let replies = node.client().must_all(&requests);
+        replies.iter().map(|reply| (part(reply, 0) * 1_000_000 + part(reply, 1)) % 3).collect()
+    };
+    let mut all: Vec<u64> = cluster.nodes.iter().flat_map(remainders).collect();
+    all.sort_unstable();
+    assert_eq!(all, [0, 1, 2]);
 }

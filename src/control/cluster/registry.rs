@@ -139,6 +139,9 @@ pub(super) fn show_nodes(cluster: &Cluster) {
     if !stored.cluster.is_empty() {
         cluster.registry.remember(&stored.cluster, stored.nodes.values().cloned().collect());
     }
+    if let Some(rank) = stored.nodes.keys().position(|id| *id == cluster.id) {
+        haypile_base::clock::share_microseconds(rank as u32, stored.nodes.len() as u32);
+    }
     let nodes = cluster.peers().into_values().collect();
     cluster.cores.status.change(|status| status.nodes = nodes);
     cluster.cores.published.set_may_distribute(stored.distributes);
