@@ -482,16 +482,22 @@ fn a_replica_takes_nothing_by_itself() {
 #[test]
 fn a_reader_that_waits_at_a_replica_gets_the_entries_of_a_copy() {
     let small = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "1MiB"];
-    let (primary, replica) =
-        (Server::start(Options::shards(1).with(&small)), Server::start(Options::shards(1)));
-    primary.client().ask("XADD s 5-5 f v");
+    let primary = Server::start(Options::shards(1).with(&small));
+    let streams = ["a", "b", "c", "d", "e", "f"];
+    streams.iter().for_each(|stream| _ = primary.client().ask(&format!("XADD {stream} 5-5 f v")));
     write_much(&mut primary.client());
-    let mut reading = replica.client();
-    reading.send(&args!["XREAD", "BLOCK", "0", "STREAMS", "s", "0"]).expect("it is connected");
-    eventually("it waits", || replica.client().info("blocked_clients") == 1);
-    replicate(&replica, &primary);
-    assert!(!reading.read().expect("it is answered").items().is_empty());
-    eventually("it was a full sync", || primary.client().info("sync_full") > 0);
+    let words = ["XREAD", "BLOCK", "0", "STREAMS"].iter().chain(&streams).chain(&["0"; 6]);
+    let read: Vec<Vec<u8>> = words.map(|word| word.as_bytes().to_vec()).collect();
+    for (syncs, shards) in [(0, 1), (1, 4)] {
+        let replica = Server::start(Options::shards(shards));
+        let mut reading = replica.client();
+        reading.send(&read).expect("it is connected");
+        eventually("it waits", || replica.client().info("blocked_clients") == 1);
+        replicate(&replica, &primary);
+        let reply = reading.read().expect("it is answered");
+        assert!(reply.error_text().is_empty() && reply.items().len() == streams.len(), "{reply:?}");
+        eventually("it was a full sync", || primary.client().info("sync_full") > syncs);
+    }
 }
 
 #[test]

@@ -190,10 +190,10 @@ impl Context {
         self.published.incomplete.is_any() && self.incomplete().hides(&names(), &self.map, self.setting.hash)
     }
 
-    /// The same for a command on one shard. One that may block is spared, because the copy of its key wakes it.
+    /// The same for a command on one shard.
     #[inline]
     pub(super) fn is_incomplete_for(&self, call: &Call<'_>) -> bool {
-        self.is_incomplete(|| LatchTarget::Keys(call.key_names())) && !call.command.spec.has(flag::BLOCKING)
+        self.is_incomplete(|| LatchTarget::Keys(call.key_names()))
     }
 
     /// At a start: if an import tool was holding expiry back, nothing is deleted until the tool sets a new limit or the

@@ -29,6 +29,9 @@ use haypile_engine::scheduler::messages::{Answer, Call, ClientId, Message, Owned
 use haypile_engine::shard::latch::LatchTarget;
 use std::sync::Arc;
 
+/// How often a command that was woken during a full sync tries again.
+const SYNC_RETRY_MS: u64 = 100;
+
 fn too_many_keys() -> ClientError {
     ClientError::new(format!("ERR a command can wait for at most {} keys", limits::AWAITED_KEYS_MAX))
 }
@@ -116,9 +119,11 @@ impl Core {
         if tries_again {
             wait.phase = Phase::Again { woken: true };
         }
+        // The copy of a key has woken it, but the other keys may not have come yet.
+        let awaits_sync = wait.phase != Phase::First && answer.reply == Reply::Error(ClientError::INCOMPLETE);
         let blocked = match answer.reply {
             Reply::Blocked(blocked) => Some(blocked),
-            _ if is_other_type || tries_again => None,
+            _ if is_other_type || tries_again || awaits_sync => None,
             reply => {
                 self.forget_wait(answer.conn);
                 return Some(Answer { reply, ..answer });
@@ -155,8 +160,8 @@ impl Core {
                 (wait.phase, wait.blocked) = (Phase::Sleeping, true);
                 wait.report_found_nothing(&self.node.map, &mut self.post);
                 wait.check_registered(self.owner.context.hash_of(wait.call.table), &self.node.map);
-                let (clock, retry_ms) =
-                    (&self.owner.context.clock, blocked.and_then(|blocked| blocked.retry_ms));
+                let clock = &self.owner.context.clock;
+                let retry_ms = blocked.and_then(|of| of.retry_ms).or(awaits_sync.then_some(SYNC_RETRY_MS));
                 self.waits.retry_at(answer.conn, retry_ms.map(|ms| clock.monotonic_after(ms)));
                 self.let_messages_pass(answer.conn);
             }
