@@ -106,6 +106,10 @@ impl Machines {
             ["slow", "starve", "wobble"].iter().for_each(|verb| order(&format!("{verb} {machine} 0")));
         }
         let mut started: Vec<&mut Server> = nodes.collect();
+        // A node whose disk was full during its start may be about to exit.
+        for node in started.iter_mut().filter(|node| self.had(machine_of(node), "fill")) {
+            eventually("a start ends", || !node.alive() || node.answers());
+        }
         started.retain_mut(|node| self.had(machine_of(node), "error") || !node.alive());
         for node in &mut started {
             node.end();
