@@ -31,6 +31,11 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
             sleep(HANG_CHECK_EVERY).await;
             continue;
         }
+        if cluster.awaits_election.get() {
+            // The sender lives as long as the process.
+            let _ = timeout(EVERY, changed.changed()).await;
+            continue;
+        }
         let was_kept = link.is_some();
         let answered = timeout(ANSWER_WAIT, send_heartbeat(&cluster, &to, &mut link)).await;
         if let Ok(Err(why)) = &answered {

@@ -164,6 +164,8 @@ pub struct Cluster {
     balancing: balancing::Balancing,
     restart: restart::Restart,
     stalls: RefCell<Stalls>,
+    /// It cannot hand its slots over, and sends no heartbeats until others have been elected.
+    awaits_election: Cell<bool>,
     /// Startup has determined which data this node has.
     is_ready: Cell<bool>,
 }
@@ -201,6 +203,7 @@ impl Cluster {
             taking: RefCell::default(),
             lapsed: RefCell::default(),
             unserved: RefCell::default(),
+            awaits_election: Cell::new(false),
             giving: RefCell::default(),
             copy_requests: RefCell::default(),
             disk: Cell::default(),

@@ -5,12 +5,14 @@ use super::manager::ask_all;
 use super::membership::{change_members, is_nearly_caught_up, own_groups};
 use super::{Cluster, damage, health};
 use haypile_base::clock::{boot_ms, now_ms};
+use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::health::{Impairment, stalls_more};
 use haypile_cluster::layout::collector;
 use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
+use haypile_storage::binlog::Lsn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -22,6 +24,9 @@ const RETRY: Duration = Duration::from_millis(30);
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 /// Disks that fill at the same rate should all have said so by then, and a compaction may have made room.
 const FULL_FOR: Duration = Duration::from_secs(3);
+/// The node's own reserves of disk space have been released by then.
+const UNWRITTEN_FOR: Duration = Duration::from_secs(2);
+const ELECTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
@@ -62,9 +67,41 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
     damage::hold_back(cluster, &mut changes);
     let Some(changed) = changes.pop() else { return Ok(()) };
     let slots = set::shown_all(&set::of(changed.keys().copied()));
-    change_members(cluster, epoch, changed).await?;
+    let ends: Vec<_> = cluster.cores.all_states().await.map(|(shard, _, end)| (shard, end)).collect();
+    if let Err(why) = change_members(cluster, epoch, changed).await {
+        if impairment == Impairment::FullDisk && stay_unwritten(cluster, &ends).await {
+            tracing::warn!(
+                slots,
+                "a full disk keeps the log from being written: the others are to elect new primaries"
+            );
+            await_election(cluster, epoch).await;
+        }
+        return Err(why);
+    }
     tracing::warn!(slots, "this node {impairment}: other nodes have taken its slots");
     Ok(())
+}
+
+/// Whether records up to these ends of the logs cannot be sent to the replicas, and that lasts. A hand-over waits for
+/// them in vain. They are not acknowledged, so an election may drop them.
+async fn stay_unwritten(cluster: &Cluster, ends: &[(ShardId, Lsn)]) -> bool {
+    let are_written = || ends.iter().all(|(shard, end)| cluster.cores.published_upto(*shard) >= *end);
+    let began = Instant::now();
+    while !are_written() && began.elapsed() < UNWRITTEN_FOR {
+        sleep(RETRY).await;
+    }
+    !are_written()
+}
+
+/// Sends no heartbeats until there is a newer map, so that the leases of this node expire.
+async fn await_election(cluster: &Cluster, epoch: u32) {
+    cluster.awaits_election.set(true);
+    let began = Instant::now();
+    while cluster.epoch() == epoch && began.elapsed() < ELECTION_WAIT {
+        sleep(RETRY).await;
+    }
+    cluster.awaits_election.set(false);
+    cluster.changed.send_replace(());
 }
 
 /// The nodes that do not suffer as this one does.
