@@ -13,7 +13,7 @@ use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::{forget_copies, slots_without_other_copy};
 use haypile_engine::routing::files;
 use haypile_engine::scheduler::recovery::read_transactions;
-use haypile_engine::scheduler::recovery::salvage::{Keep, sift};
+use haypile_engine::scheduler::recovery::salvage::{Keep, Outcome, sift};
 use haypile_storage::binlog::salvage::{NewLog, finish_install};
 use haypile_storage::binlog::{LogError, LogOptions, Lsn, RealDisk, Resume};
 use haypile_storage::store::{Inspected, StoreError, StoreHead};
@@ -54,10 +54,20 @@ impl ShardLog {
         Ok(new.install()?)
     }
 
-    /// Whether RocksDB's files have all that it had.
-    fn is_flushed(&self) -> Result<bool, LogError> {
-        let outcome = sift((&self.log, &self.head), Keep::BeforeDamage, |_| Ok(()))?;
-        Ok(outcome.gaps == 0 && outcome.kept == 0 && self.head.whole_floor == 0)
+    /// What `replace` would keep and lose. `all` are the logs of the node.
+    pub fn outcome(&self, data: &DataDir, rule: Keep, all: &[ShardLog]) -> Result<Outcome, LogError> {
+        let ShardLog { log, head } = self;
+        let (mut outcome, slots) = (sift((log, head), rule, |_| Ok(()))?, data.placement.slots_of(log.shard));
+        for other in all.iter().filter(|other| other.log.shard != log.shard) {
+            outcome.note_transactions((log.shard, head), &other.log, |slot| slots.contains(&slot))?;
+        }
+        Ok(outcome)
+    }
+
+    /// Whether RocksDB's files have all that it had, and all that the other logs count on.
+    fn is_flushed(&self, data: &DataDir, all: &[ShardLog]) -> Result<bool, LogError> {
+        let outcome = self.outcome(data, Keep::BeforeDamage, all)?;
+        Ok(outcome.loses_nothing() && outcome.kept == 0 && self.head.whole_floor == 0)
     }
 }
 
@@ -78,12 +88,12 @@ pub(crate) fn finish_replacing(data: &DataDir) -> Result<(), Fault> {
 /// Called when recovery has failed. Returns whether it has replaced damaged logs, so that recovery can be tried again.
 pub(super) fn replace(config: &Config, data: &DataDir) -> Result<bool, Fault> {
     // Recovery reports whatever else is wrong.
-    let logs = data.placement.shards().filter_map(|shard| ShardLog::open(data, shard).ok());
+    let all: Vec<_> = data.placement.shards().filter_map(|shard| ShardLog::open(data, shard).ok()).collect();
     let damage = |log: &ShardLog| log.read().err().filter(|error| matches!(error, LogError::Damage { .. }));
-    let damaged: Vec<_> = logs.filter_map(|log| Some((damage(&log)?, log))).collect();
+    let damaged: Vec<_> = all.iter().filter_map(|log| Some((damage(log)?, log))).collect();
     for (damage, log) in &damaged {
         let shard = log.log.shard.0;
-        let kept = replace_if_copied(config, data, log).map_err(|why| {
+        let kept = replace_if_copied(config, data, log, &all).map_err(|why| {
             Fault::new(format!("reading the log of shard {shard}"), format!("{damage}. {why}"))
         })?;
         sometimes!(DamagedLogReplaced);
@@ -92,11 +102,16 @@ pub(super) fn replace(config: &Config, data: &DataDir) -> Result<bool, Fault> {
     Ok(!damaged.is_empty())
 }
 
-fn replace_if_copied(config: &Config, data: &DataDir, log: &ShardLog) -> Result<PathBuf, Box<dyn Error>> {
+fn replace_if_copied(
+    config: &Config,
+    data: &DataDir,
+    log: &ShardLog,
+    all: &[ShardLog],
+) -> Result<PathBuf, Box<dyn Error>> {
     let of_shard = data.placement.slots_of(log.log.shard);
     let is_elsewhere = |slots: &TableSlots| slots.values().all(|slots| slots.is_disjoint(&of_shard));
     match files::read(&files::path(&data.path))? {
-        _ if log.is_flushed()? => {}
+        _ if log.is_flushed(data, all)? => {}
         Some(_) if !config.cluster.is_empty() => {
             if !slots_without_other_copy(&data.path, &data.identity.id)?
                 .is_some_and(|only| is_elsewhere(&only))

@@ -217,6 +217,42 @@ fn damage_in_what_is_flushed_stops_no_start() {
     }
 }
 
+/// A crash has let only one of two shards log a transaction, and the other one's log is damaged where it is flushed.
+#[test]
+fn damage_in_what_is_flushed_tears_no_transaction() {
+    for shard in ["shard-000", "shard-001"] {
+        let mut server = Server::start(Options::shards(2));
+        let keys: Vec<String> = (0..20).map(|key| format!("key:{}", key * 37)).collect();
+        let write = |server: &Server, value: &str| {
+            let mut client = server.client();
+            assert_eq!(
+                client.ask(&format!("MSET {} {value}", keys.join(&format!(" {value} ")))),
+                Value::ok()
+            );
+            client.wait_until_durable();
+        };
+        for _ in 0..3 {
+            write(&server, "old");
+        }
+        server.terminate();
+        let (dir, before) = (server.data_dir().join(shard), server.data_dir().with_extension("before"));
+        assert!(Command::new("cp").arg("-a").args([&dir, &before]).status().unwrap().success());
+        server.restart();
+        write(&server, "new");
+        server.kill9();
+        fs::remove_dir_all(&dir).and_then(|()| fs::rename(&before, &dir)).unwrap();
+        let logs = fs::read_dir(dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
+        let segments = logs.filter(|path| path.extension().is_some_and(|of| of == "log"));
+        flip(&segments.min().unwrap(), 0, SEGMENT_HEADER_BYTES);
+        let list = salvage(&mut server);
+        server.restart();
+        let unlisted = keys.iter().filter(|key| !is_listed(&list, key.as_bytes()));
+        let mut values: Vec<_> = unlisted.map(|key| server.client().ask(&format!("GET {key}"))).collect();
+        values.dedup();
+        assert_eq!(values.len(), 1, "{shard}: {values:?}\n{list}");
+    }
+}
+
 /// A primary and its replica, which both have the keys only in their logs.
 fn pair() -> (Server, Server) {
     let [primary, replica] = [1, 1].map(|shards| Server::start(Options::shards(shards)));

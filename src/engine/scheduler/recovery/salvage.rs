@@ -36,6 +36,10 @@ pub struct Outcome {
     pub slots: Option<TableSlots>,
     /// The coordinator shard and the number of each participant record that stays.
     participant_records: FxHashSet<(ShardId, u64)>,
+    /// Of the last record that the files have or that can be read.
+    last: Lsn,
+    /// Another shard has its part of a transaction that this one lacks.
+    lacks_transactions: bool,
 }
 
 /// Calls `keep` with each record that stays.
@@ -46,6 +50,7 @@ pub fn sift(
 ) -> Result<Outcome, LogError> {
     let positions = head.slots.iter().map(|of| ((of.table, of.slot), (of.next_index, of.term))).collect();
     let mut sieve = Sieve { positions, lost_touches: Some(0), ..Sieve::default() };
+    sieve.outcome.last = Lsn(head.persisted_lsn);
     salvage::read(log, Lsn(head.complete_lsn), &mut |found| match found {
         Found::Record(record) if sieve.stays(&record, rule)? => keep(&record),
         Found::Record(_) => Ok(()),
@@ -76,6 +81,7 @@ struct Sieve {
 impl Sieve {
     fn stays(&mut self, record: &Record<'_>, rule: Keep) -> Result<bool, LogError> {
         let operations = operations(record)?;
+        self.outcome.last = self.outcome.last.max(record.lsn);
         let is_adopt =
             |operation: &Operation| matches!(operation, Operation::SlotWide(SlotWide::Adopt { .. }));
         // A slot that has moved here builds on nothing.
@@ -123,7 +129,7 @@ fn operations(record: &Record<'_>) -> Result<Vec<Operation>, LogError> {
 
 impl Outcome {
     pub fn loses_nothing(&self) -> bool {
-        self.gaps == 0 && self.keys.is_empty() && self.slots.is_some()
+        self.gaps == 0 && self.keys.is_empty() && self.slots.is_some() && !self.lacks_transactions
     }
 
     fn note_keys(&mut self, operations: &[Operation], is_meant: impl Fn(Slot) -> bool) {
@@ -138,8 +144,9 @@ impl Outcome {
         }
     }
 
-    /// Adds the keys of the transactions in a `coordinator`'s log whose participant records this shard lacks. Recovery
-    /// does not complete them here, since they may build on what is lost.
+    /// Adds the transactions in the log of another shard, the `coordinator`, that this shard lacks. Recovery does not
+    /// complete them here, since they may build on what is lost. Nor does it undo them there, since the new log of this
+    /// shard begins behind them.
     pub fn note_transactions(
         &mut self,
         (shard, head): (ShardId, &StoreHead),
@@ -148,11 +155,22 @@ impl Outcome {
     ) -> Result<(), LogError> {
         let flushed = head.parts_applied.iter().find(|(of, _)| *of == coordinator.shard).map_or(0, |of| of.1);
         salvage::read(coordinator, Lsn::ZERO, &mut |found| {
-            if let Found::Record(record @ Record { txn: Some(Txn::Whole { participants }), .. }) = &found
-                && let Some(own) = participants.iter().find(|of| of.shard == shard && of.number > flushed)
-                && !self.participant_records.contains(&(coordinator.shard, own.number))
-            {
-                self.note_keys(&operations(record)?, &is_here);
+            let Found::Record(record) = &found else { return Ok(()) };
+            match record.txn {
+                Some(Txn::Whole { participants }) => {
+                    let own = participants.iter().find(|of| of.shard == shard && of.number > flushed);
+                    if own.is_some_and(|own| {
+                        !self.participant_records.contains(&(coordinator.shard, own.number))
+                    }) {
+                        self.lacks_transactions = true;
+                        self.note_keys(&operations(record)?, &is_here);
+                    }
+                }
+                // Only the commit record had the keys.
+                Some(Txn::Part { home, home_lsn, .. }) if *home == shard && *home_lsn > self.last => {
+                    (self.lacks_transactions, self.slots) = (true, None);
+                }
+                _ => {}
             }
             Ok(())
         })

@@ -7,7 +7,7 @@ use haypile_base::slot::set;
 use haypile_base::util::atomic_file;
 use haypile_cluster::cli::is_confirmed;
 use haypile_control::primary::{lost_slots, replica_list};
-use haypile_engine::scheduler::recovery::salvage::{Keep, Outcome, sift};
+use haypile_engine::scheduler::recovery::salvage::{Keep, Outcome};
 use haypile_storage::binlog::segment::list_segments;
 use haypile_storage::binlog::{self, LogError, Lsn, RealDisk};
 use haypile_storage::store::needed_lsn;
@@ -35,7 +35,7 @@ pub(super) fn salvage(dir: &Path, yes: bool, accepts_torn: bool) -> Result<ExitC
     for log in &logs {
         match log.read().and_then(|()| read_all(log)) {
             Err(damage @ LogError::Damage { .. }) => {
-                let outcome = outcome(&data, log, &logs)?;
+                let outcome = log.outcome(&data, Keep::IntactSlots, &logs)?;
                 let report = report(&data, log, &damage, &outcome);
                 print!("{report}");
                 if !outcome.loses_nothing() && !accepts_torn && !is_complete(&data, log) {
@@ -73,15 +73,6 @@ fn read_all(ShardLog { log, head }: &ShardLog) -> Result<(), LogError> {
     let oldest = list_segments(&RealDisk, &log.dir)?.first().copied().unwrap_or(Lsn(1));
     binlog::examine(&RealDisk, log, all_from(oldest, Lsn(head.persisted_lsn)), None, &mut |_| Ok(()))
         .map(drop)
-}
-
-fn outcome(data: &DataDir, ShardLog { log, head }: &ShardLog, all: &[ShardLog]) -> Result<Outcome, LogError> {
-    let mut outcome = sift((log, head), Keep::IntactSlots, |_| Ok(()))?;
-    let slots = data.placement.slots_of(log.shard);
-    for other in all.iter().filter(|other| other.log.shard != log.shard) {
-        outcome.note_transactions((log.shard, head), &other.log, |slot| slots.contains(&slot))?;
-    }
-    Ok(outcome)
 }
 
 fn report(data: &DataDir, log: &ShardLog, damage: &LogError, outcome: &Outcome) -> String {
