@@ -257,6 +257,29 @@ fn wait_counts_no_redis_before_it_has_the_whole_list_that_was_changed() {
 }
 
 #[test]
+fn a_redis_gets_the_rename_of_a_large_value_as_one_transaction() {
+    if !installed("redis-server") {
+        return;
+    }
+    let node = Server::start(Options::shards(2));
+    let redis = Server::start(Options::redis().with(&["--appendonly", "no"]));
+    let (mut client, mut reader) = (node.client(), redis.client());
+    let fields = (0..20_000).flat_map(|field| args![field.to_string(), [b'x'; 200]]);
+    client.must(&args!["HSET", "a"].into_iter().chain(fields).collect::<Vec<_>>());
+    reader.must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    catch_up(&node);
+    for [from, to] in [["a", "b"], ["b", "a"]].repeat(3) {
+        client.begin(&args!["RENAME", from, to]);
+        let until = Instant::now() + Duration::from_secs(60);
+        while reader.ask(&format!("HLEN {to}")) != Value::Int(20_000) {
+            assert_eq!(reader.ask("EXISTS a b"), Value::Int(1));
+            assert!(Instant::now() < until, "it does not arrive");
+        }
+        assert_eq!(client.read().unwrap(), Value::ok());
+    }
+}
+
+#[test]
 fn wait_counts_no_redis_that_still_loads_its_copy() {
     let node = Server::start(Options::shards(1));
     let (mut client, mut redis) = (node.client(), node.client());

@@ -37,6 +37,27 @@ pub fn write(
     reader: Reader,
     output: &mut WriteChunk<'_>,
 ) -> Result<(), Stop> {
+    let send = |name: &[u8], output: &mut WriteChunk<'_>| {
+        let mut words = CommandBuffer::default();
+        words.command(key.table, &[name]);
+        pass(&mut words, output)
+    };
+    send(b"MULTI", output)?;
+    write_in_multi(view, generation, key, row, hash, reader, output)?;
+    send(b"EXEC", output)
+}
+
+/// Internal: as `write`, for a caller that sends MULTI and EXEC itself.
+#[doc(hidden)]
+pub fn write_in_multi(
+    view: &View<'_>,
+    generation: Generation,
+    key: &OwnedKey,
+    row: Option<Row>,
+    hash: SlotHash,
+    reader: Reader,
+    output: &mut WriteChunk<'_>,
+) -> Result<(), Stop> {
     let mut out = ValueWriter {
         key,
         reader,
@@ -44,7 +65,6 @@ pub fn write(
         words: CommandBuffer::default(),
         output,
     };
-    out.words.command(key.table, &[b"MULTI"]);
     out.words.command(key.table, &[b"UNLINK", &key.name]);
     if let Some(row) = row {
         let mut source = OneKey { view, incarnation: generation, row: row.clone() };
@@ -55,7 +75,6 @@ pub fn write(
             out.words.command(key.table, &[b"PEXPIREAT", &key.name, at.to_string().as_bytes()]);
         }
     }
-    out.words.command(key.table, &[b"EXEC"]);
     out.pass()
 }
 
@@ -64,6 +83,11 @@ pub fn write_gone(key: &OwnedKey, mut output: impl FnMut(Vec<u8>) -> bool) -> Re
     let mut words = CommandBuffer::default();
     words.command(key.table, &[b"UNLINK", &key.name]);
     if output(words.bytes) { Ok(()) } else { Err("the receiver has gone".into()) }
+}
+
+fn pass(words: &mut CommandBuffer, output: &mut WriteChunk<'_>) -> Result<(), Stop> {
+    let bytes = std::mem::take(&mut words.bytes);
+    if output(bytes) { Ok(()) } else { Err(Stop::Fault("the receiver has gone".into())) }
 }
 
 struct ValueWriter<'o, 'g> {
@@ -77,8 +101,7 @@ struct ValueWriter<'o, 'g> {
 
 impl ValueWriter<'_, '_> {
     fn pass(&mut self) -> Result<(), Stop> {
-        let bytes = std::mem::take(&mut self.words.bytes);
-        if (self.output)(bytes) { Ok(()) } else { Err(Stop::Fault("the receiver has gone".into())) }
+        pass(&mut self.words, self.output)
     }
 
     /// Sends elements, if there are enough of them.

@@ -71,7 +71,8 @@ fn read_key(
             Cached::Miss => return Err("a read of every tier ended in memory".into()),
         };
         let mut pass = |bytes| give.blocking_send(Sent::Bytes(bytes)).is_ok();
-        let written = full_value::write(view, *generation, &key, row.clone(), hash, reader, &mut pass);
+        let written =
+            full_value::write_in_multi(view, *generation, &key, row.clone(), hash, reader, &mut pass);
         written.map_err(|stop| format!("{stop:?}")).map(|()| row)
     })?;
     let sent = give.blocking_send(Sent::Key(key, shard, Lsn(snapshot.upto), row));

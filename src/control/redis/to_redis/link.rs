@@ -263,7 +263,10 @@ impl Connected {
                 self.stream.note_full_value(key, (shard, upto), row.as_ref())
             }
             Some(Sent::Failed(why)) => return Err(Stop::Stream(why)),
-            None => self.full_values = None,
+            None => {
+                self.full_values = None;
+                self.stream.end_full_values();
+            }
         }
         Ok(())
     }

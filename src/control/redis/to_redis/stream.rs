@@ -124,7 +124,7 @@ impl Stream {
     }
 
     /// Makes more commands, if there is capacity. Returns the keys whose full values must be sent before
-    /// anything else.
+    /// anything else. They belong to the MULTI of their record, which `end_full_values` ends.
     pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<OwnedKey>, String> {
         invariant!(
             self.placed == cores.placements.count(),
@@ -193,7 +193,13 @@ impl Stream {
         let mut unclear = self.feed.record(record, &mut words)?;
         unclear.extend(again);
         self.selected = words.selected;
-        let bytes = words.together();
+        let bytes = match unclear.is_empty() {
+            true => words.together(),
+            false => {
+                self.command(&[b"MULTI"]);
+                words.bytes
+            }
+        };
         self.record_bytes += bytes.len() as u64;
         self.push(&bytes);
         Ok(unclear)
@@ -260,6 +266,10 @@ impl Stream {
         }
         self.selected = Some(key.table);
         self.sent_in_full.insert((key.table, key.name), (shard, upto));
+    }
+
+    pub fn end_full_values(&mut self) {
+        self.command(&[b"EXEC"]);
     }
 
     pub fn push(&mut self, bytes: &[u8]) {
