@@ -249,17 +249,18 @@ fn they_equal_those_of_redis_beside_changes_of_whole_databases() {
 }
 
 #[test]
-fn a_value_that_would_have_to_be_held_after_flushdb_is_refused() {
+fn values_that_would_have_to_be_held_after_flushdb_are_refused() {
     let node = Server::start(small_budget());
     let mut client = node.client();
-    fill(&mut client, "hash", "live", 0..200, 1000);
+    fill(&mut client, "hash", "live", 0..70, 1000);
     let lines = ["SELECT 1", "SET old 1", "SELECT 0"];
     lines.iter().for_each(|line| assert_eq!(client.ask(line), Value::ok()));
-    let lines = ["SELECT 1", "FLUSHDB", "SELECT 0", "COPY live kept DB 1", "DEL live"].map(String::from);
+    let lines = ["SELECT 1", "FLUSHDB", "SELECT 0", "COPY live one DB 1", "COPY live two DB 1", "DEL live"]
+        .map(String::from);
     let refusal = exec(&mut client, &lines);
     assert!(refusal.error_text().contains("after FLUSHDB"), "{refusal:?}");
     let mut client = node.client();
-    assert_eq!(client.ask("HLEN live"), Value::Int(20_000));
+    assert_eq!(client.ask("HLEN live"), Value::Int(7_000));
     assert_eq!((client.ask("SELECT 1"), client.ask("KEYS *").items().len()), (Value::ok(), 1));
 }
 

@@ -19,6 +19,7 @@ use haypile_base::util::locked;
 use haypile_base::value::Blob;
 use std::fs::File;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// Internal: a read of elements.
@@ -42,11 +43,14 @@ pub struct Unprepared {
     /// No rollback takes these back, so no version is used twice.
     written: Mutex<Vec<(TableId, Blob, Version)>>,
     refusal: OnceLock<ClientError>,
+    /// Of all large values that had to be held, as `NewValue::held_bytes` counts.
+    held_bytes: AtomicU64,
 }
 
 impl Unprepared {
     pub fn new(log: impl UnpreparedLog + 'static) -> Arc<Unprepared> {
-        Arc::new(Unprepared { log: Box::new(log), written: Mutex::default(), refusal: OnceLock::new() })
+        let (written, refusal, held_bytes) = Default::default();
+        Arc::new(Unprepared { log: Box::new(log), written, refusal, held_bytes })
     }
 
     /// None if the command's thread must not wait.
@@ -122,7 +126,7 @@ enum Overflow {
     /// Its elements are logged under the table that has the key's data until the commit, which may swap tables.
     Log { all: Arc<Unprepared>, table: TableId, version: Version },
     /// The transaction has emptied the key's table, whose new generation begins only with the commit. So the value is held,
-    /// up to the size of the longest string.
+    /// and all such values together may take as much memory as the longest string.
     Refuse { all: Arc<Unprepared>, max_bytes: u64 },
     /// The program lacks keys, so it may have no latch on this one, and nothing of this run will be kept.
     RunAgain(Again),
@@ -150,7 +154,7 @@ impl Overflow {
 
 fn too_large_after_flush(max_bytes: u64) -> Stop {
     Stop::Client(ClientError::new(format!(
-        "ERR after FLUSHDB, a transaction or script can store values of up to {} MiB in that database: nothing was changed",
+        "ERR after FLUSHDB, the large values that a transaction or script stores in that database must fit into {} MiB of memory: nothing was changed",
         max_bytes >> 20
     )))
 }
@@ -192,7 +196,9 @@ impl NewValue {
                 Overflow::Log { .. } => {
                     self.write(self.records % RECORDS_AHEAD_MAX == RECORDS_AHEAD_MAX - 1)?
                 }
-                Overflow::Refuse { all, max_bytes } if self.held_bytes as u64 > *max_bytes => {
+                Overflow::Refuse { all, max_bytes }
+                    if all.held_bytes.load(Ordering::Relaxed) + self.held_bytes as u64 > *max_bytes =>
+                {
                     return Err(all.refuse(too_large_after_flush(*max_bytes)));
                 }
                 Overflow::RunAgain(again) => return Err(Stop::Again(again.clone())),
@@ -211,6 +217,11 @@ impl NewValue {
         {
             // The commit record may be in the log of another shard, and must not outlast the elements.
             return self.write(true).map(|()| version);
+        }
+        if let Overflow::Refuse { all, .. } = &self.overflow
+            && self.held_bytes >= HELD_MAX_BYTES
+        {
+            all.held_bytes.fetch_add(self.held_bytes as u64, Ordering::Relaxed);
         }
         let key = KeyRef { table: self.table, slot: self.slot, name: &self.name };
         let version = tx.new_version(key)?;
