@@ -544,6 +544,21 @@ impl Service {
     /// Until every key takes writes through every node, and all copies have them.
     fn await_recovery(&self) {
         let route = self.clients.route().clone();
+        self.await_writes(route);
+    }
+
+    /// As `await_recovery`, while the clients go on. A replica that begins a segment for every few records can be slower
+    /// than they are, so it has to catch up only when they are held.
+    fn await_recovery_under_load(&self) {
+        let mut route = self.clients.route().clone();
+        let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
+        if self.case.setup == Setup::Replicas && settings.any(|of| of.starts_with("segment-now=")) {
+            route.waits_for = None;
+        }
+        self.await_writes(route);
+    }
+
+    fn await_writes(&self, route: Route) {
         let mut commands: Vec<_> = self.probes.iter().map(|key| args!["INCR", key]).collect();
         if !route.is_codis {
             commands.extend(
@@ -596,7 +611,7 @@ impl Service {
 
     fn compare(&mut self) {
         self.repair();
-        self.await_recovery();
+        self.await_recovery_under_load();
         if self.case.has("voters") {
             self.await_voters();
         }
