@@ -200,7 +200,7 @@ impl RowsBuilder {
         self.bytes.resize(self.bytes.len().max(Self::COUNT_BYTES), 0);
         self.bytes[begin..Self::COUNT_BYTES].copy_from_slice(&count[..len]);
         let plain_bytes = self.bytes.len() - begin;
-        if may_compress && entropy::compresses(self.bytes[begin..].chunks(entropy::PART)) {
+        if may_compress && entropy::compresses(std::iter::once(&self.bytes[begin..])) {
             let packed = lz4_flex::block::compress(&self.bytes[begin..]);
             if packed.len() < plain_bytes {
                 return Rows { plain_bytes, is_packed: true, bytes: packed.into() };
