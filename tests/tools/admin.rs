@@ -1,5 +1,6 @@
 //! Tests of the admin port, as browsers, load balancers and Prometheus use it.
 
+use haypile_tests::filling::fill;
 use haypile_tests::harness::{Options, Server, Value, free_address, installed};
 use haypile_tests::{args, repository};
 use std::collections::HashSet;
@@ -118,6 +119,42 @@ fn the_pages_tell_what_the_server_does() {
         let started = |text: &str| sample(text, "process_start_time_seconds");
         assert!(started(&text) > 1.7e9 && started(&text) == started(&again), "only a start is a start");
         server.terminate();
+    }
+}
+
+#[test]
+fn the_bytes_written_to_disk_are_shown_for_each_byte_from_clients() {
+    let server = Server::start(Options { appendfsync: "always", ..Options::shards(1) });
+    let mut client = server.client();
+    let by_kernel = || -> f64 {
+        let counts = fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
+        counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
+    };
+    let before_reset = by_kernel();
+    assert_eq!(client.ask("CONFIG RESETSTAT"), Value::ok());
+    let after_reset = by_kernel();
+    fill(&mut client, "k", 0..200, 10_000, &[]);
+    let least = by_kernel() - after_reset;
+    let (info, metrics) = (client.info_text(), page(&server, "/metrics").1);
+    let now: serde_json::Value = serde_json::from_str(&page(&server, "/api/now").1).unwrap();
+    let most = by_kernel() - before_reset;
+    let field = |name: &str| -> f64 {
+        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).expect(name).parse().unwrap()
+    };
+    let shown = |name: &str| now["node"]["disk_writes"][name].as_f64().expect(name);
+    for (bytes, amplification) in [
+        (field("total_disk_written_bytes"), field("write_amplification")),
+        (
+            sample(&metrics, "haypile_disk_written_bytes_total"),
+            sample(&metrics, "haypile_write_amplification"),
+        ),
+        (shown("bytes"), shown("amplification")),
+    ] {
+        assert!((least..=most).contains(&bytes), "{bytes} is not within {least} and {most}");
+        assert!(
+            (amplification - bytes / 2e6).abs() <= 0.01 + amplification / 50.0,
+            "{amplification}, {bytes}"
+        );
     }
 }
 

@@ -230,6 +230,7 @@ fn take_cluster_password(config: &mut config::Config) {
 fn resetstat(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
     // The replication thread goes on counting.
     ctx.node.change_status(|status| status.reset_syncs());
+    super::process::DiskWrites::reset();
     Ok(tell_all(CoreRequest::ResetStats))
 }
 

@@ -4,6 +4,7 @@
 
 pub use haypile_base::util::heap::resident_bytes;
 use std::fs::read_to_string;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Clock ticks in /proc/self/stat: always hundredths of a second, whatever the kernel uses internally.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -20,6 +21,37 @@ pub struct CpuTime {
 /// Peak resident memory, bytes.
 pub fn peak_bytes() -> Option<u64> {
     status_bytes("VmHWM:")
+}
+
+/// What the process had written at the last CONFIG RESETSTAT.
+static WRITTEN_BEFORE_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Internal: the bytes written to disks since the start or the last CONFIG RESETSTAT, as the kernel counts them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct DiskWrites {
+    pub bytes: u64,
+}
+
+impl DiskWrites {
+    pub fn now() -> Option<DiskWrites> {
+        let bytes = ever_written_bytes()?.saturating_sub(WRITTEN_BEFORE_BYTES.load(Ordering::Relaxed));
+        Some(DiskWrites { bytes })
+    }
+
+    pub(super) fn reset() {
+        WRITTEN_BEFORE_BYTES.store(ever_written_bytes().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// For each byte that clients have sent in the same time. None before they have sent any.
+    pub fn amplification(self, input_bytes: u64) -> Option<f64> {
+        (input_bytes > 0).then(|| self.bytes as f64 / input_bytes as f64)
+    }
+}
+
+fn ever_written_bytes() -> Option<u64> {
+    let counts = read_to_string("/proc/self/io").ok()?;
+    counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
 }
 
 /// A size from /proc/self/status, bytes.

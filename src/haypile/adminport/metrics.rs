@@ -264,7 +264,7 @@ fn node(page: &mut Page, facts: &Facts, reports: &[CoreReport]) {
     }
     let help = "When the process started, since the epoch.";
     page.single("process_start_time_seconds", Kind::Gauge, help, facts.started_ms as f64 / 1e3);
-    process::samples(page);
+    process::samples(page, reports.iter().map(|report| report.stats.input_bytes).sum());
 }
 
 /// The lines of the memory budget whose use is counted.

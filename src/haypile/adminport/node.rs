@@ -109,6 +109,9 @@ impl Node {
             },
             "data_bytes": total.sum(|shard| shard.files.live_bytes),
             "log_bytes": total.sum(|shard| shard.log_file_bytes),
+            "disk_writes": process::DiskWrites::now().map(|written| {
+                json!({"bytes": written.bytes, "amplification": written.amplification(total.input_bytes)})
+            }),
             "disks": self.disks,
             "disks_activity": facts.disks.activity(),
             "tables": self.sizes.iter().map(size).collect::<Vec<_>>(),

@@ -5,8 +5,15 @@ use haypile_frontend::admin::process;
 use std::collections::BTreeMap;
 use std::fs;
 
-/// Uses Prometheus's standard names where they exist.
-pub fn samples(page: &mut Page) {
+/// Uses Prometheus's standard names where they exist. `input_bytes` have come from clients.
+pub fn samples(page: &mut Page, input_bytes: u64) {
+    if let Some(written) = process::DiskWrites::now() {
+        let help = "Bytes written to disks: logs, flushes, compactions, full syncs and backups.";
+        page.single("haypile_disk_written_bytes_total", Kind::Counter, help, written.bytes);
+        let help = "Bytes written to disks for each byte received from clients, since the start.";
+        let amplification = written.amplification(input_bytes).unwrap_or(0.0);
+        page.single("haypile_write_amplification", Kind::Gauge, help, amplification);
+    }
     if let Some(resident) = process::resident_bytes() {
         page.single("process_resident_memory_bytes", Kind::Gauge, "Memory in RAM.", resident);
     }

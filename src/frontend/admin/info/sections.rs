@@ -288,6 +288,11 @@ fn stats(figures: &Figures<'_>, lines: &mut Lines) {
     lines.field("cluster_commands_processed", total.commands - commands);
     lines.field("total_net_input_bytes", total.input_bytes);
     lines.field("total_net_output_bytes", total.output_bytes);
+    if let Some(written) = process::DiskWrites::now() {
+        lines.field("total_disk_written_bytes", written.bytes);
+        let amplification = written.amplification(total.input_bytes).unwrap_or(0.0);
+        lines.field("write_amplification", format!("{amplification:.2}"));
+    }
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("instantaneous_input_kbps", kilobytes(total.input_bytes_per_second));
     lines.field("instantaneous_output_kbps", kilobytes(total.output_bytes_per_second));

@@ -26,11 +26,15 @@ function showCluster({ nodes, slots, moves, reports, registry, tables }, sums) {
 }
 
 function showFigures(node, age) {
-  const { backup, archive, follows, damage } = node;
+  const { backup, archive, follows, damage, disk_writes: written } = node;
   const since = (ms, none) => (ms === null ? none : ago(ms + age));
   const made = backup.under_way ? "under way" : since(damage.good_backup_ago_ms, "none so far");
   const all = { "Up for": duration(node.up_ms + age), "Last backup": made };
   all["Last scrub"] = since(damage.scrub_ago_ms, "not yet") + (damage.scrub_state === "idle" ? "" : `, now ${damage.scrub_state}`);
+  if (written) {
+    const each = written.amplification === null ? "" : ` (${written.amplification.toFixed(1)} for each byte from clients)`;
+    all["Written to disk"] = bytes(written.bytes) + each;
+  }
   if (archive) all["Archived up to"] = archive.ago_ms === null ? "nothing yet" : ago(archive.ago_ms + age);
   if (follows) all["Replica of"] = `${follows.address} (${follows.state}, ${number(follows.behind)} behind)`;
   figures(get("figures"), all);
