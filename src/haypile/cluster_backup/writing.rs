@@ -13,6 +13,7 @@ use haypile_cluster::backups::{Kind, Lock, Settings};
 use haypile_control::cluster_backup::messages::Request;
 use haypile_replication::protocol::position::{Position, SlotName};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,9 @@ pub struct Writing<'r> {
     /// Since the last moment that had each slot.
     reads: BTreeMap<SlotName, u32>,
     damaged: Damaged,
+    /// Runs that the last writer has stored without a manifest. It may only be paused, and can write that manifest until
+    /// this one has taken its number.
+    unfinished_runs: Range<u64>,
     lock: &'r Lock,
     login: Login,
     cluster: String,
@@ -72,10 +76,13 @@ impl<'r> Writing<'r> {
         repository.check_owner(cutter.cluster(), kind)?;
         let number = repository.manifests()?.pop().unwrap_or(0);
         let mut manifest = if number == 0 { Manifest::default() } else { repository.manifest(number)? };
-        if number == 0 {
-            // Their manifests may only have been moved, so these pieces stay until the first new manifest expires.
+        let after_last = manifest.next_run;
+        // An unfinished backup may take as much space as the next one needs, so that goes at once.
+        if number == 0 || kind == Kind::Archive {
             manifest.continue_after(repository.pieces()?.last_run());
         }
+        // Manifests may only have been moved, so without any, the pieces stay until the first new manifest expires.
+        let unfinished_runs = if number == 0 { 0..0 } else { after_last..manifest.next_run };
         manifest.note_moments();
         manifest.trim();
         cutter.continue_after(manifest.cut_ms);
@@ -91,6 +98,7 @@ impl<'r> Writing<'r> {
             is_busy: true,
             reads: BTreeMap::new(),
             damaged: Damaged::default(),
+            unfinished_runs,
             lock,
             login,
             cluster,
@@ -167,12 +175,7 @@ impl<'r> Writing<'r> {
         next.note_moments();
         let moment_ms = next.all_moments().pop();
         if moment_ms.is_some() {
-            self.check()?;
-            self.has_ended = !self.repository.add_manifest(self.number + 1, &next)?;
-            if self.has_ended {
-                return Err(format!("another process has written to {}", self.repository).into());
-            }
-            self.number += 1;
+            self.add_manifest(&next)?;
             let lacking = next.lacking_at(next.last_moment());
             self.reads.retain(|(table, slot), _| set::holds(&lacking, *table, *slot));
         }
@@ -180,6 +183,28 @@ impl<'r> Writing<'r> {
         self.manifest = next;
         self.keep_logs(last, self.kind == Kind::Archive || moment_ms.is_none());
         Ok(moment_ms)
+    }
+
+    fn add_manifest(&mut self, manifest: &Manifest) -> Result<(), String> {
+        self.check()?;
+        self.has_ended = !self.repository.add_manifest(self.number + 1, manifest)?;
+        if self.has_ended {
+            return Err(format!("another process has written to {}", self.repository));
+        }
+        // After a pause since the check, the next backup may have removed the pieces.
+        if self.kind == Kind::Backups && self.lock.is_held() == Ok(false) {
+            self.has_ended = true;
+            self.repository.remove_manifests(&[self.number + 1])?;
+            return self.check();
+        }
+        self.number += 1;
+        let unfinished = std::mem::take(&mut self.unfinished_runs);
+        if !unfinished.is_empty()
+            && let Err(why) = self.repository.remove_pieces(|(run, _)| unfinished.contains(&run), || Ok(()))
+        {
+            tracing::debug!(why, "the pieces of an unfinished manifest stay until they expire");
+        }
+        Ok(())
     }
 
     /// Removes what a failed attempt has stored in vain, given `next_run` and `stored_bytes` before it.

@@ -12,6 +12,7 @@ use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 use haypile_tests::redis_data::run_all;
 use haypile_tests::redis_data::today::assert_same;
+use std::collections::BTreeSet;
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
@@ -151,6 +152,37 @@ fn old_moments_expire_by_the_clocks_of_most_nodes() {
     assert!(verify(&moments[0].0).contains("begins at"));
     let back = restore_table(&cluster, &format!("{place} --table 0 --as back"));
     assert_eq!(assert_same(&contents(&cluster.nodes[0], 0), &contents(&cluster.nodes[0], back)), 1020);
+}
+
+/// The node that kept the archive was paused just before it wrote a manifest, and goes on when another has taken over.
+#[test]
+fn a_manifest_that_comes_late_still_has_its_pieces() {
+    let (mut cluster, (_dir, place)) = (one_node(), location());
+    cluster.must(&format!("config set cluster_archive {place} cluster_archive_seconds 1"));
+    await_archived(&place);
+    await_archived(&place);
+    let manifests = || {
+        let all = fs::read_dir(format!("{place}/manifests")).unwrap().map(|entry| entry.unwrap().path());
+        BTreeSet::from_iter(all.filter(|path| path.extension().is_some_and(|of| of == "manifest")))
+    };
+    let before = manifests();
+    assert_eq!(cluster.nodes[0].client().ask("SET late 1"), Value::ok());
+    await_archived(&place);
+    await_archived(&place);
+    cluster.nodes[0].kill9();
+    let late: Vec<_> =
+        manifests().difference(&before).map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+    late.iter().for_each(|(path, _)| fs::remove_file(path).unwrap());
+    // This keeps the next writer from taking the number.
+    fs::create_dir(&late[0].0).unwrap();
+    cluster.nodes[0].restart();
+    eventually("the next writer has tried", || {
+        cluster.nodes[0].log_tail().contains("the cluster is not backed up")
+    });
+    cluster.nodes[0].kill9();
+    fs::remove_dir(&late[0].0).unwrap();
+    late.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    assert_eq!(lines_with("\"late\"", &place).len(), 1);
 }
 
 #[test]
