@@ -493,11 +493,16 @@ impl Service {
         for (address, command) in demoted {
             recovers("a node follows", || ask(address, &command).map(drop));
         }
-        let until = Instant::now() + Duration::from_secs(150);
+        let (began, mut held) = (Instant::now(), None);
         while !self.jobs.iter().all(JoinHandle::is_finished) {
-            assert!(Instant::now() < until, "a move or a tool does not end");
+            let waited = began.elapsed();
+            assert!(waited < Duration::from_secs(150), "a move or a tool does not end");
+            if waited > Duration::from_secs(90) && self.has_slow_replicas() {
+                held.get_or_insert_with(|| self.clients.hold());
+            }
             sleep(Duration::from_millis(50));
         }
+        drop(held);
         self.jobs.clear();
         if let Some(node) = self.troubles.damaged {
             recovers("damage heals", || damage::scrub(&self.nodes[node]));
@@ -547,12 +552,17 @@ impl Service {
         self.await_writes(route);
     }
 
-    /// As `await_recovery`, while the clients go on. A replica that begins a segment for every few records can be slower
-    /// than they are, so it has to catch up only when they are held.
+    /// Where a node begins a segment for every few records, its replicas can be slower than the clients. They then have to
+    /// catch up only when the clients are held.
+    fn has_slow_replicas(&self) -> bool {
+        let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
+        self.case.setup != Setup::Cluster && settings.any(|of| of.starts_with("segment-now="))
+    }
+
+    /// As `await_recovery`, while the clients go on.
     fn await_recovery_under_load(&self) {
         let mut route = self.clients.route().clone();
-        let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
-        if self.case.setup == Setup::Replicas && settings.any(|of| of.starts_with("segment-now=")) {
+        if self.has_slow_replicas() {
             route.waits_for = None;
         }
         self.await_writes(route);
