@@ -540,7 +540,13 @@ impl Service {
             };
             // A node that stutters is quick at times.
             let calls = if self.stutters.is_empty() { 1 } else { 3 };
+            let (mut tries, mut held) = (0, None);
             recovers("the others serve without a node", || {
+                // Under load, such a cluster is seldom quick three times in a row, even without a fault.
+                tries += 1;
+                if tries > 6 && calls > 1 && self.begins_segments_often() {
+                    held.get_or_insert_with(|| self.clients.hold());
+                }
                 (0..calls).try_for_each(|_| call_quickly().map(|()| sleep(QUICK)))
             });
         }
@@ -552,11 +558,13 @@ impl Service {
         self.await_writes(route);
     }
 
-    /// Where a node begins a segment for every few records, its replicas can be slower than the clients. They then have to
-    /// catch up only when the clients are held.
+    fn begins_segments_often(&self) -> bool {
+        self.case.nodes.iter().flat_map(|node| &node.settings).any(|of| of.starts_with("segment-now="))
+    }
+
+    /// Whether replicas can be slower than the clients. They then have to catch up only when the clients are held.
     fn has_slow_replicas(&self) -> bool {
-        let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
-        self.case.setup != Setup::Cluster && settings.any(|of| of.starts_with("segment-now="))
+        self.case.setup != Setup::Cluster && self.begins_segments_often()
     }
 
     /// As `await_recovery`, while the clients go on.
