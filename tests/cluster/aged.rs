@@ -107,6 +107,26 @@ fn no_slot_is_copied_in_a_rolling_restart_or_after_a_kill() {
     assert_eq!(existing(&mut cluster.nodes[0].client(), "quiet", 0..KEYS), KEYS);
 }
 
+/// Otherwise the first node would copy slots that agree, once the logs have rolled over.
+#[test]
+fn a_kill_right_after_an_election_takes_no_opening_from_a_replica() {
+    let mut cluster = Cluster::three(&["--cluster-consistency", "majority"]);
+    take_writes(&cluster.nodes);
+    cluster.nodes[0].kill9();
+    let mset = (0..200).fold("MSET".to_owned(), |all, key| format!("{all} key{key} value"));
+    let mset: Vec<_> = mset.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+    eventually("all slots are served", || {
+        cluster.nodes[1].client().call(&mset).is_ok_and(|said| said == Value::ok())
+    });
+    cluster.nodes[1..].iter_mut().for_each(Server::kill9);
+    let openings = |node: &Server| {
+        let file = fs::read(node.data_dir().join("openings")).unwrap();
+        let stored: serde_json::Value = serde_json::from_slice(&file).unwrap();
+        stored["openings"].as_array().unwrap().len()
+    };
+    assert_eq!(cluster.nodes[1..].iter().map(openings).collect::<Vec<_>>(), [341, 341]);
+}
+
 #[test]
 fn a_node_that_was_away_for_longer_than_the_logs_reach_copies_only_slots_that_were_written() {
     for is_written in [false, true] {

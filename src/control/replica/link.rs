@@ -204,6 +204,7 @@ impl PrimaryLink {
                 Ok(()) = syncs.changed() => self.check_durable(),
                 _ = tick.tick() => self.tick().await,
             }
+            self.cores.openings.save(self.machine.take_openings()).await;
             self.end_batch();
         }
         self.handle(Event::Stop);
@@ -383,7 +384,6 @@ impl PrimaryLink {
     fn end_batch(&mut self) {
         self.machine.hold_marks(self.is_incomplete());
         self.handle(Event::Idle);
-        self.cores.openings.add(self.machine.take_openings());
         self.sync_if_whole();
         self.save_offset();
         self.pass_batches();
