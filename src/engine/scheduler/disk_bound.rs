@@ -38,6 +38,9 @@ pub struct DiskSettings {
     pub retention_bytes: u64,
     pub has_default_retention: bool,
     pub has_archive: bool,
+    /// Internal: the parameter of that name.
+    #[doc(hidden)]
+    pub archive_backlog_bytes: u64,
 }
 
 impl DiskSettings {
@@ -51,6 +54,7 @@ impl DiskSettings {
             retention_bytes: config.binlog_retention_bytes,
             has_default_retention: config.has_default_retention(),
             has_archive: !config.archive.is_empty(),
+            archive_backlog_bytes: config.archive_backlog_bytes,
         }
     }
 }

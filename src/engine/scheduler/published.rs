@@ -32,6 +32,8 @@ pub struct Published {
     pub disks: Arc<Disks>,
     /// By shard: replicas may have its log up to here.
     upto: Box<[AtomicU64]>,
+    /// By shard: the archive has links to the segments that it needs of the log up to here.
+    linked: Box<[AtomicU64]>,
     /// By shard: the number of its records that came from other nodes.
     received: Box<[AtomicU64]>,
     /// The replication thread wants to be woken when a log grows and `own_records` is at least this. The maximum:
@@ -107,6 +109,7 @@ impl Published {
         Published {
             disks,
             upto: zeros(shards),
+            linked: zeros(shards),
             received: zeros(shards),
             awaited: AtomicU64::new(u64::MAX),
             is_replica: AtomicBool::new(false),
@@ -188,6 +191,16 @@ impl Published {
 
     pub fn upto(&self, shard: ShardId) -> Lsn {
         Lsn(self.upto[usize::from(shard.0)].load(Ordering::Acquire))
+    }
+
+    /// Internal: the log may retire its segments before this LSN without leaving a gap in the archive.
+    #[doc(hidden)]
+    pub fn note_linked(&self, shard: ShardId, upto: Lsn) {
+        self.linked[usize::from(shard.0)].store(upto.0, Ordering::Release);
+    }
+
+    pub(super) fn linked(&self, shard: ShardId) -> Lsn {
+        Lsn(self.linked[usize::from(shard.0)].load(Ordering::Acquire))
     }
 
     /// The number of records that replicas may have, of all shards together.

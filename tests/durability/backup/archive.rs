@@ -117,7 +117,7 @@ fn any_moment_can_be_restored_also_behind_a_crash() {
 }
 
 #[test]
-fn a_log_that_is_retired_as_fast_as_it_is_written_leaves_no_gap() {
+fn a_log_that_is_retired_as_fast_as_it_is_written_leaves_no_gap_even_while_the_archive_stalls() {
     let place = temporary();
     let archive = text(place.path());
     let short_log = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "0"];
@@ -125,11 +125,27 @@ fn a_log_that_is_retired_as_fast_as_it_is_written_leaves_no_gap() {
     let server = Server::start(Options { under, ..archiving(1, archive).with(&short_log) });
     let mut client = server.client();
     has_base(&mut client);
-    for round in 0..200 {
-        assert_eq!(client.must(&args!["SET", format!("key{round}"), vec![b'v'; 100_000]]), Value::ok());
-        thread::sleep(Duration::from_millis(5));
-    }
+    let mut write = |keys| {
+        for key in keys {
+            assert_eq!(client.must(&args!["SET", format!("key{key}"), vec![b'v'; 100_000]]), Value::ok());
+            thread::sleep(Duration::from_millis(5));
+        }
+    };
+    write(0..100);
+    // With a file in the place of its directory, the archive can link nothing.
+    let (links, aside) = (server.data_dir().join("archive/shard-000"), server.data_dir().join("aside"));
+    server.signal("STOP");
+    fs::rename(&links, &aside).and_then(|()| fs::write(&links, "")).unwrap();
+    server.signal("CONT");
+    write(100..200);
     let moment = shown(now_ms());
+    thread::sleep(Duration::from_secs(7));
+    let purged = client.ask("PURGELOGSTO write2file999999");
+    assert!(!purged.error_text().is_empty(), "{purged:?}");
+    server.signal("STOP");
+    fs::remove_file(&links).and_then(|()| fs::rename(&aside, &links)).unwrap();
+    server.signal("CONT");
+    eventually("it works again", || persistence(&mut client, "archive_last_error").is_empty());
     archived(&mut client);
     let node = restored_at(archive, &["--at", &moment], Options::shards(1));
     assert_eq!(node.server.client().ask("DBSIZE"), Value::Int(200));

@@ -95,7 +95,7 @@ impl DiskSpace {
             shard.flush_room.disk_share_bytes = bytes;
         }
         self.log.adapt(shard, data_bytes, bound, context.clock.monotonic_ms());
-        flusher.retire_log(shard, context.clock.now_ms(), bound.settings.has_archive);
+        flusher.retire_log(shard, context);
         if shard.flush_room.fit(data_bytes, budget.map_or(u64::MAX, |budget| budget.reserve_bytes)) {
             flusher.check_space();
         }

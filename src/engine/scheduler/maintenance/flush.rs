@@ -38,8 +38,6 @@ const FILLED_BYTES_PER_MS: u64 = 600_000;
 const GARBAGE_WAIT_MS: u64 = 10_000;
 /// The same on a full disk.
 const GARBAGE_WAIT_FULL_MS: u64 = 500;
-/// An archive looks for new segments once a second. One that is retired before that leaves a gap there.
-const ARCHIVE_LINKS_WITHIN_MS: u64 = 5_000;
 /// How long an unflushed participant record may keep the log of its coordinator shard from being retired.
 const PARTICIPANT_RECORDS_WAIT_MS: u64 = 60_000;
 /// Pause after the disk had no space.
@@ -267,14 +265,20 @@ impl Flusher {
     }
 
     /// Retires the log that is beyond its retention, unless a backup is linking it.
-    pub(crate) fn retire_log(&self, shard: &mut Shard, now_ms: u64, has_archive: bool) {
+    pub(crate) fn retire_log(&self, shard: &mut Shard, context: &Context) {
         if self.kept_for != Some(KeptFor::Backup) {
-            let unlinked = if has_archive {
-                shard.log.first_recent(now_ms, ARCHIVE_LINKS_WITHIN_MS)
-            } else {
-                Lsn(u64::MAX)
-            };
-            shard.log.retain(self.recovery_from.min(unlinked), now_ms);
+            shard.log.retain(self.keeps_log_from(shard, context), context.clock.now_ms());
+        }
+    }
+
+    /// Recovery needs the log from this LSN on, or the archive has not linked it yet. An archive that stalls holds only the
+    /// shard's share of its backlog.
+    pub(crate) fn keeps_log_from(&self, shard: &Shard, context: &Context) -> Lsn {
+        let (settings, linked) = (&context.disk.settings, context.published.linked(shard.id));
+        let share_bytes = settings.archive_backlog_bytes / u64::from(settings.shards);
+        match settings.has_archive && shard.log.closed_bytes_behind(linked) <= share_bytes {
+            true => self.recovery_from.min(linked),
+            false => self.recovery_from,
         }
     }
 
@@ -595,7 +599,7 @@ impl Flusher {
         let keep_from =
             flush.commit_record_floor.map_or(flush.upto.next(), |oldest| oldest.min(flush.upto.next()));
         self.recovery_from = keep_from;
-        self.retire_log(shard, context.clock.now_ms(), context.disk.settings.has_archive);
+        self.retire_log(shard, context);
         let participant = shard.id;
         for (coordinator, number) in flush.participant_records {
             let step = Step::PartsPersisted { home: coordinator, participant, number };

@@ -61,10 +61,11 @@ impl Shipper {
 
     /// Links new segments, unless the backlog is already over its limit.
     fn link_some(&self) -> Result<(), String> {
-        match self.waiting_bytes()? > self.backlog_bytes {
-            true => Ok(()),
-            false => self.links().try_for_each(|links| links.add()).map_err(|error| error.to_string()),
+        if self.waiting_bytes()? <= self.backlog_bytes {
+            return self.link_new(false);
         }
+        self.shards().for_each(|shard| self.published.note_linked(shard, self.published.upto(shard)));
+        Ok(())
     }
 
     async fn try_open(&self, recovered: &[u64]) -> Result<(Location, Until), String> {

@@ -20,8 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// How often new segments are linked. The log keeps every segment for longer than this, even one that it no
-/// longer needs.
+/// How often new segments are linked. The log keeps every segment until then, even one that it no longer needs.
 pub(super) const LINK_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a failed step is retried.
 pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(10);
@@ -108,11 +107,27 @@ impl Shipper {
         (0..self.node.shards).map(ShardId)
     }
 
+    /// Links new segments, and lets the logs retire them. A log without links is not needed, unless a base is being made:
+    /// the links will begin where that ends.
+    pub(super) fn link_new(&self, is_making_base: bool) -> Result<(), String> {
+        for shard in self.working_shards() {
+            let (upto, links) = (self.published.upto(shard), self.links_of(shard));
+            let had_none = links.is_empty().map_err(|error| error.to_string())?;
+            links.add().map_err(|error| error.to_string())?;
+            if !(had_none && is_making_base) {
+                self.published.note_linked(shard, upto);
+            }
+        }
+        Ok(())
+    }
+
+    fn working_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.shards().filter(|shard| !self.published.disks.has_failed(*shard))
+    }
+
     /// The links of all shards whose disks work.
     pub(super) fn links(&self) -> impl Iterator<Item = Links> {
-        self.shards()
-            .filter(|shard| !self.published.disks.has_failed(*shard))
-            .map(|shard| self.links_of(shard))
+        self.working_shards().map(|shard| self.links_of(shard))
     }
 
     pub(super) fn links_of(&self, shard: ShardId) -> Links {
