@@ -279,6 +279,70 @@ fn a_redis_gets_the_rename_of_a_large_value_as_one_transaction() {
     }
 }
 
+/// The Redis stands still meanwhile, so the values have moved on when their turn comes.
+#[test]
+fn a_redis_never_lacks_a_large_value_that_has_moved_on() {
+    if !installed("redis-server") {
+        return;
+    }
+    let node = Server::start(Options::shards(2));
+    let redis = Server::start(Options::redis().with(&["--appendonly", "no"]));
+    let (mut client, mut reader) = (node.client(), redis.client());
+    for (key, count) in [("a", 20_000), ("b", 20_001)] {
+        let fields = (0..count).flat_map(|field| args![field.to_string(), [b'x'; 200]]);
+        client.must(&args!["HSET", key].into_iter().chain(fields).collect::<Vec<_>>());
+    }
+    reader.must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    catch_up(&node);
+    let lengths = "local all = {} for at, key in ipairs(KEYS) do all[at] = redis.call('HLEN', key) end
+        table.sort(all) return all";
+    for round in 1..=2 {
+        redis.signal("STOP");
+        for _ in 0..100 {
+            client.must(&args!["SET", "filler", vec![b'v'; 200_000]]);
+        }
+        for [from, to] in [["a", "c"], ["b", "a"], ["c", "d"], ["d", "b"]] {
+            client.must(&args!["RENAME", from, to]);
+            client.must(&args!["MSET", "one", round.to_string(), "other", round.to_string()]);
+        }
+        client.ask("INCR rounds");
+        redis.signal("CONT");
+        let until = Instant::now() + Duration::from_secs(60);
+        while reader.ask("GET rounds") != Value::bulk(round.to_string()) {
+            let found = reader.must(&args!["EVAL", lengths, "4", "a", "b", "c", "d"]);
+            assert_eq!(found.items(), [0, 0, 20_000, 20_001].map(Value::Int));
+            assert!(Instant::now() < until, "it does not arrive");
+        }
+    }
+    catch_up(&node);
+    assert_eq!(reader.ask("HLEN a"), Value::Int(20_000));
+    assert_eq!(client.info("sync_full"), 1);
+}
+
+#[test]
+fn a_redis_keeps_up_while_a_large_value_is_renamed_without_a_pause() {
+    if !installed("redis-server") {
+        return;
+    }
+    let node = Server::start(Options::shards(2));
+    let redis = Server::start(Options::redis().with(&["--appendonly", "no"]));
+    let (mut client, mut reader) = (node.client(), redis.client());
+    reader.must(&args!["REPLICAOF", "127.0.0.1", node.port().to_string()]);
+    catch_up(&node);
+    let fields = (0..20_000).flat_map(|field| args![field.to_string(), [b'x'; 200]]);
+    client.must(&args!["HSET", "a"].into_iter().chain(fields).collect::<Vec<_>>());
+    let round = [args!["RENAME", "a", "b"], args!["RENAME", "b", "a"], args!["INCR", "rounds"]];
+    let rounds = vec![round; 3].concat();
+    for _ in 0..5 {
+        let before = reader.ask("GET rounds");
+        eventually("it gets further", || {
+            client.must_all(&rounds);
+            reader.ask("GET rounds") != before
+        });
+    }
+    assert_eq!(client.info("sync_full"), 1);
+}
+
 #[test]
 fn wait_counts_no_redis_that_still_loads_its_copy() {
     let node = Server::start(Options::shards(1));

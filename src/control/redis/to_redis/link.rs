@@ -102,7 +102,7 @@ impl<'h> RedisReplica<'h> {
         };
         match link.run(&mut self).await {
             Stop::Connection(why) => {
-                Ended { why, backlog: Some(link.stream).filter(|_| link.full_values.is_none()) }
+                Ended { why, backlog: link.full_values.is_none().then(|| link.stream.without_snapshots()) }
             }
             Stop::Stream(why) => Ended { why, backlog: None },
         }
@@ -202,8 +202,9 @@ impl Connected {
         if self.full_values.is_none() {
             let unclear = self.stream.make(&context.cores, self.sent).map_err(Stop::Stream)?;
             if !unclear.is_empty() {
-                self.full_values =
-                    Some(full_value::begin(context.cores.clone(), unclear, self.stream.reader()));
+                let (cores, reader) = (context.cores.clone(), self.stream.reader());
+                let lent = self.stream.lend_snapshots(&cores, &unclear);
+                self.full_values = Some(full_value::begin(cores, unclear, lent, reader));
             }
         }
         while self.sent < self.stream.offset {
@@ -262,11 +263,9 @@ impl Connected {
             Some(Sent::Key(key, shard, upto, row)) => {
                 self.stream.note_full_value(key, (shard, upto), row.as_ref())
             }
+            Some(Sent::Snapshots(snapshots)) => self.stream.extend_multi(snapshots),
             Some(Sent::Failed(why)) => return Err(Stop::Stream(why)),
-            None => {
-                self.full_values = None;
-                self.stream.end_full_values();
-            }
+            None => self.full_values = None,
         }
         Ok(())
     }
@@ -284,7 +283,7 @@ impl Connected {
             let why = format!("it is {lacking} bytes behind, more than client-output-buffer-limit allows");
             return Err(Stop::Stream(why));
         }
-        let is_between = self.begins && self.full_values.is_none();
+        let is_between = self.begins && !self.stream.is_in_multi();
         if is_between && self.pinged.elapsed() >= PING_EVERY {
             self.pinged = now;
             self.stream.command(&[b"PING"]);

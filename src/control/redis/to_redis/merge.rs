@@ -90,7 +90,26 @@ impl Merge {
 
     /// Takes the next record. None: more must be read first, or written.
     pub fn next(&mut self) -> Option<Merged> {
-        let shards = || (0..self.0.len() as u16).map(ShardId);
+        self.next_of((0..self.0.len() as u16).map(ShardId))
+    }
+
+    /// Like `next`, but takes only the records up to these LSNs, and those that they wait for.
+    pub fn next_towards(&mut self, ends: &[Lsn]) -> Option<Merged> {
+        let behind: Vec<ShardId> = self.behind(ends).collect();
+        let awaited = self.awaited_by(behind.clone());
+        self.next_of(behind.into_iter().chain(awaited))
+    }
+
+    /// The shards whose records up to these LSNs are not all taken.
+    pub fn behind(&self, ends: &[Lsn]) -> impl Iterator<Item = ShardId> {
+        let is_behind =
+            |of: &ShardLog, end: Lsn| of.ready.front().map_or(of.read.next(), |next| next.lsn) <= end;
+        let all = (0..).map(ShardId).zip(self.0.iter().zip(ends));
+        all.filter(move |(_, (of, end))| is_behind(of, **end)).map(|(shard, _)| shard)
+    }
+
+    fn next_of(&mut self, shards: impl Iterator<Item = ShardId> + Clone) -> Option<Merged> {
+        let shards = || shards.clone();
         if let Some(shard) = shards().find(|shard| self.may_go(*shard)) {
             return Some(self.take(shard, true));
         }
@@ -136,7 +155,12 @@ impl Merge {
     }
 
     fn waits_for_itself(&self, shard: ShardId) -> bool {
-        let (mut seen, mut left) = (Vec::new(), vec![shard]);
+        self.awaited_by(vec![shard]).contains(&shard)
+    }
+
+    /// The shards that these wait for, directly or through others.
+    fn awaited_by(&self, mut left: Vec<ShardId>) -> Vec<ShardId> {
+        let mut seen = Vec::new();
         while let Some(at) = left.pop() {
             for next in self.waits_for(at) {
                 if !seen.contains(&next) {
@@ -145,7 +169,7 @@ impl Merge {
                 }
             }
         }
-        seen.contains(&shard)
+        seen
     }
 
     /// `with_parts` says that the record's participant records, if it has any, come next in their logs.

@@ -3,7 +3,7 @@
 //!
 //! The most recent part is kept as a backlog, in case the Redis reconnects.
 
-use super::full_value;
+use super::full_value::{self, Needed, Snapshots};
 use super::merge::{Lost, Merge, Merged};
 use crate::common::cores::Cores;
 use haypile_base::invariant;
@@ -21,7 +21,9 @@ use haypile_replication::to_redis::lists::Lists;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Row;
 use haypile_storage::store::effects::{BodyReader, Operation, Origin, SlotWide};
+use haypile_storage::store::row::Version;
 use haypile_storage::store::transaction_records::is_record;
+use haypile_storage::store::tx::Change;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,6 +33,8 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// This much of what was sent is kept.
 const RECENT_BYTES: usize = 8 << 20;
 const MARKS_MAX: usize = 4096;
+/// A Redis holds the commands of a MULTI in memory. Rather than more records in one, it gets a full sync.
+const MULTI_MAX_BYTES: u64 = 1 << 30;
 
 /// The point at which a copy ends and its stream begins.
 pub struct Moment {
@@ -59,6 +63,16 @@ impl Moment {
     }
 }
 
+/// A MULTI that a record with full values has begun: see `full_value`.
+struct Multi {
+    /// By shard, the last records that belong to it. Empty if there are no further ones.
+    ends: Vec<Lsn>,
+    /// The snapshots at `ends`, unless they are in use or were given up.
+    snapshots: Option<Snapshots>,
+    /// `record_bytes` when it began.
+    begun_at: u64,
+}
+
 pub struct Stream {
     /// The replication id, which the Redis names when it reconnects.
     pub id: String,
@@ -72,6 +86,7 @@ pub struct Stream {
     selected: Option<TableId>,
     /// Keys whose full value was sent, as it was at this LSN of their shard.
     sent_in_full: FxHashMap<(TableId, Blob), (ShardId, Lsn)>,
+    multi: Option<Multi>,
     /// Stream offsets, each with the LSNs by shard that the stream covers up to there.
     marks: VecDeque<(u64, Vec<Lsn>)>,
     libraries: Arc<Libraries>,
@@ -98,6 +113,7 @@ impl Stream {
             ),
             selected: None,
             sent_in_full: FxHashMap::default(),
+            multi: None,
             marks: VecDeque::from([(0, ends)]),
             libraries,
             records: 0,
@@ -124,8 +140,8 @@ impl Stream {
     }
 
     /// Makes more commands, if there is capacity. Returns the keys whose full values must be sent before
-    /// anything else. They belong to the MULTI of their record, which `end_full_values` ends.
-    pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<OwnedKey>, String> {
+    /// anything else. They belong to the MULTI of their record, which a later call ends.
+    pub fn make(&mut self, cores: &Cores, sent: u64) -> Result<Vec<Needed>, String> {
         invariant!(
             self.placed == cores.placements.count(),
             "the slots lie where they did when the stream began"
@@ -136,8 +152,16 @@ impl Stream {
             self.libraries = libraries;
         }
         let mut unclear = Vec::new();
-        while self.has_capacity(sent) && unclear.is_empty() {
-            let Some(merged) = self.merge.next() else {
+        while unclear.is_empty() {
+            self.end_multi()?;
+            if !self.has_capacity(sent) {
+                break;
+            }
+            let next = match &self.multi {
+                Some(multi) => self.merge.next_towards(&multi.ends),
+                None => self.merge.next(),
+            };
+            let Some(merged) = next else {
                 let has_read = self.merge.read(|shard| cores.published_upto(shard));
                 if let Err(Lost::Log(shard, error)) = &has_read {
                     cores.leave_segment(*shard, error);
@@ -150,11 +174,50 @@ impl Stream {
             unclear = self.convert(cores, merged).map_err(|broken| broken.to_string())?;
             self.records += 1;
         }
-        // A record whose keys are sent as full values is covered only after their last byte.
-        if unclear.is_empty() {
+        // The records of a MULTI are covered only after its last byte.
+        if self.multi.is_none() {
             self.mark();
         }
         Ok(unclear)
+    }
+
+    /// Ends the open MULTI if it has all its records.
+    fn end_multi(&mut self) -> Result<(), String> {
+        let Some(multi) = &self.multi else { return Ok(()) };
+        if self.merge.behind(&multi.ends).next().is_none() {
+            self.multi = None;
+            self.command(&[b"EXEC"]);
+            self.mark();
+        } else if self.record_bytes - multi.begun_at > MULTI_MAX_BYTES {
+            return Err("it is too far behind to be sent a large value that has been replaced since".into());
+        }
+        Ok(())
+    }
+
+    pub fn is_in_multi(&self) -> bool {
+        self.multi.is_some()
+    }
+
+    /// Keeps the MULTI open until the stream has reached these snapshots.
+    pub fn extend_multi(&mut self, snapshots: Snapshots) {
+        let multi = self.multi.as_mut().expect("full values are sent in a MULTI");
+        multi.ends = snapshots.values().map(|snapshot| Lsn(snapshot.upto)).collect();
+        multi.snapshots = Some(snapshots);
+    }
+
+    /// The snapshots of the MULTI, if they have all records of these keys that were taken. A multi-shard command can lead
+    /// beyond them.
+    pub fn lend_snapshots(&mut self, cores: &Cores, keys: &[Needed]) -> Option<Snapshots> {
+        let (map, taken) = (cores.node.map(), self.merge.taken());
+        let mut shards = keys.iter().map(|(key, _)| map.shard_of(key.slot));
+        let have_all = |all: &mut Snapshots| shards.all(|of| taken[usize::from(of.0)].0 <= all[&of].upto);
+        self.multi.as_mut()?.snapshots.take_if(have_all)
+    }
+
+    /// A stream that waits for its Redis to reconnect must not keep old data from being removed.
+    pub fn without_snapshots(mut self) -> Stream {
+        self.multi.iter_mut().for_each(|multi| multi.snapshots = None);
+        self
     }
 
     fn mark(&mut self) {
@@ -167,7 +230,7 @@ impl Stream {
         self.marks.push_back((self.offset, taken));
     }
 
-    fn convert(&mut self, cores: &Cores, merged: Merged) -> Result<Vec<OwnedKey>, TranslateError> {
+    fn convert(&mut self, cores: &Cores, merged: Merged) -> Result<Vec<Needed>, TranslateError> {
         let reader =
             BodyReader::new(merged.body).map_err(|error| TranslateError::Record(error.to_string()))?;
         let origin = reader.origin();
@@ -188,21 +251,23 @@ impl Stream {
             Operation::SlotWide(_) => true,
         });
         let again = self.overtaken(&operations, &merged.at, cores);
-        let mut words = CommandBuffer::after(self.selected);
+        let (mut words, versions) = (CommandBuffer::after(self.selected), written_versions(&operations));
         let record = Record { origin, operations, indexes, is_whole: merged.has_all_shards };
         let mut unclear = self.feed.record(record, &mut words)?;
         unclear.extend(again);
         self.selected = words.selected;
-        let bytes = match unclear.is_empty() {
-            true => words.together(),
-            false => {
-                self.command(&[b"MULTI"]);
-                words.bytes
-            }
-        };
+        if !unclear.is_empty() && self.multi.is_none() {
+            self.command(&[b"MULTI"]);
+            self.multi = Some(Multi { ends: Vec::new(), snapshots: None, begun_at: self.record_bytes });
+        }
+        let bytes = if self.multi.is_some() { words.bytes } else { words.together() };
         self.record_bytes += bytes.len() as u64;
         self.push(&bytes);
-        Ok(unclear)
+        let needed = |key: OwnedKey| {
+            let version = versions.get(&(key.table, key.name.clone())).copied();
+            (key, version)
+        };
+        Ok(unclear.into_iter().map(needed).collect())
     }
 
     /// Finds keys whose full value was sent from after a FLUSHDB or SWAPDB that the Redis only gets now. It
@@ -268,10 +333,6 @@ impl Stream {
         self.sent_in_full.insert((key.table, key.name), (shard, upto));
     }
 
-    pub fn end_full_values(&mut self) {
-        self.command(&[b"EXEC"]);
-    }
-
     pub fn push(&mut self, bytes: &[u8]) {
         self.recent.extend(bytes);
         self.offset += bytes.len() as u64;
@@ -334,6 +395,20 @@ impl Stream {
         let records: u64 = cores.shards().zip(&taken).map(lacks).sum();
         (records, records.saturating_mul(self.record_bytes / self.records.max(1)))
     }
+}
+
+/// The last version that a record writes of each key with elements.
+fn written_versions(operations: &[Operation]) -> FxHashMap<(TableId, Blob), Version> {
+    let written = |operation: &Operation| {
+        let Operation::Effect(effect) = operation else { return None };
+        let version = match &effect.change {
+            Change::Put(row) => row.version()?,
+            Change::Element { version, .. } => *version,
+            Change::Delete => return None,
+        };
+        Some(((effect.table, effect.name.clone()), version))
+    };
+    operations.iter().filter_map(written).collect()
 }
 
 /// Whether a record is about slots that lie on another shard. While slots move, their next shard logs each of their
