@@ -67,9 +67,14 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
     damage::hold_back(cluster, &mut changes);
     let Some(changed) = changes.pop() else { return Ok(()) };
     let slots = set::shown_all(&set::of(changed.keys().copied()));
-    let ends: Vec<_> = cluster.cores.all_states().await.map(|(shard, _, end)| (shard, end)).collect();
+    let ends: Vec<_> = match impairment {
+        Impairment::FullDisk => {
+            cluster.cores.all_states().await.map(|(shard, _, end)| (shard, end)).collect()
+        }
+        _ => Vec::new(),
+    };
     if let Err(why) = change_members(cluster, epoch, changed).await {
-        if impairment == Impairment::FullDisk && stay_unwritten(cluster, &ends).await {
+        if stay_unwritten(cluster, &ends).await {
             tracing::warn!(
                 slots,
                 "a full disk keeps the log from being written: the others are to elect new primaries"
