@@ -10,7 +10,7 @@ pub fn samples(page: &mut Page, input_bytes: u64) {
     if let Some(written) = process::DiskWrites::now() {
         let help = "Bytes written to disks: logs, flushes, compactions, full syncs and backups.";
         page.single("haypile_disk_written_bytes_total", Kind::Counter, help, written.bytes);
-        let help = "Bytes written to disks for each byte received from clients, since the start.";
+        let help = "Bytes written to disks for each byte received from clients, since the start or CONFIG RESETSTAT.";
         let amplification = written.amplification(input_bytes).unwrap_or(0.0);
         page.single("haypile_write_amplification", Kind::Gauge, help, amplification);
     }
