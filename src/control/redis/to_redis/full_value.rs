@@ -5,6 +5,7 @@
 //! stream has reached snapshots of all shards, which also give the full values until then.
 
 use crate::common::cores::Cores;
+use crate::common::snapshot::snapshot;
 use haypile_base::slot::{ShardId, SlotHash};
 use haypile_commands::types::dump::Reader;
 use haypile_commands::types::list::Remembered;
@@ -79,7 +80,7 @@ async fn read_all(
     let (is_replaced, used) = end.await.map_err(|_| "the thread that reads keys has ended")?;
     Ok(match is_replaced? {
         _ if is_lent => Some(used),
-        true => Some(self::snapshots(cores, cores.shards().collect()).await),
+        true => snapshots_of_all(cores).await,
         false => None,
     })
 }
@@ -87,6 +88,17 @@ async fn read_all(
 async fn snapshots(cores: &Cores, shards: BTreeSet<ShardId>) -> Snapshots {
     let all = cores.snapshots(&shards, false).await;
     shards.into_iter().zip(all).collect()
+}
+
+/// None if a shard gives none, as on a full disk. It takes no writes then, and must not hold up those of the others.
+async fn snapshots_of_all(cores: &Cores) -> Option<Snapshots> {
+    let mut all = Snapshots::new();
+    for shard in cores.shards() {
+        let taken = snapshot(cores, shard).await;
+        let logged = |why: &String| tracing::warn!(why, "a Redis may lack a renamed value for a moment");
+        all.insert(shard, taken.inspect_err(logged).ok()?);
+    }
+    Some(all)
 }
 
 /// Returns the version of the value's elements.

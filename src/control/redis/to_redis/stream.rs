@@ -33,7 +33,8 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// This much of what was sent is kept.
 const RECENT_BYTES: usize = 8 << 20;
 const MARKS_MAX: usize = 4096;
-/// A Redis holds the commands of a MULTI in memory. Rather than more records in one, it gets a full sync.
+/// A Redis holds the commands of a MULTI in memory. It is this far behind only after a long full sync, which another one
+/// would not mend.
 const MULTI_MAX_BYTES: u64 = 1 << 30;
 
 /// The point at which a copy ends and its stream begins.
@@ -146,14 +147,10 @@ impl Stream {
             self.placed == cores.placements.count(),
             "the slots lie where they did when the stream began"
         );
-        let libraries = registry::libraries();
-        if !Arc::ptr_eq(&self.libraries, &libraries) {
-            self.command(&[b"FUNCTION", b"RESTORE", &libraries.dump(), b"FLUSH"]);
-            self.libraries = libraries;
-        }
+        self.send_functions();
         let mut unclear = Vec::new();
         while unclear.is_empty() {
-            self.end_multi()?;
+            self.end_multi();
             if !self.has_capacity(sent) {
                 break;
             }
@@ -181,17 +178,26 @@ impl Stream {
         Ok(unclear)
     }
 
-    /// Ends the open MULTI if it has all its records.
-    fn end_multi(&mut self) -> Result<(), String> {
-        let Some(multi) = &self.multi else { return Ok(()) };
-        if self.merge.behind(&multi.ends).next().is_none() {
-            self.multi = None;
+    /// Ends the open MULTI if it has all its records, or too many.
+    fn end_multi(&mut self) {
+        let (merge, record_bytes) = (&self.merge, self.record_bytes);
+        let has_ended = |multi: &mut Multi| {
+            merge.behind(&multi.ends).next().is_none() || record_bytes - multi.begun_at > MULTI_MAX_BYTES
+        };
+        if self.multi.take_if(has_ended).is_some() {
             self.command(&[b"EXEC"]);
+            self.send_functions();
             self.mark();
-        } else if self.record_bytes - multi.begun_at > MULTI_MAX_BYTES {
-            return Err("it is too far behind to be sent a large value that has been replaced since".into());
         }
-        Ok(())
+    }
+
+    /// Not within a MULTI: a Redis that does not know the command would discard all of that.
+    fn send_functions(&mut self) {
+        let libraries = registry::libraries();
+        if self.multi.is_none() && !Arc::ptr_eq(&self.libraries, &libraries) {
+            self.command(&[b"FUNCTION", b"RESTORE", &libraries.dump(), b"FLUSH"]);
+            self.libraries = libraries;
+        }
     }
 
     pub fn is_in_multi(&self) -> bool {
