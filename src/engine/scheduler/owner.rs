@@ -285,8 +285,7 @@ impl Owner {
     /// many that end before it must stay.
     pub fn purge_logs(&mut self, before: u64) -> u64 {
         let purge = |local: &mut LocalShard| {
-            let kept_from = local.upkeep.sealing.keeps_log_from(&local.shard, &self.context);
-            local.shard.log.purge(kept_from, Lsn(before)) as u64
+            local.shard.log.purge(local.upkeep.sealing.keeps_log_from(), Lsn(before)) as u64
         };
         self.local.iter_mut().map(purge).sum()
     }

@@ -38,6 +38,8 @@ const FILLED_BYTES_PER_MS: u64 = 600_000;
 const GARBAGE_WAIT_MS: u64 = 10_000;
 /// The same on a full disk.
 const GARBAGE_WAIT_FULL_MS: u64 = 500;
+/// With an archive, every segment stays this long: its links begin anew after a base, and after a move to another disk.
+const ARCHIVE_LINKS_WITHIN_MS: u64 = 5_000;
 /// How long an unflushed participant record may keep the log of its coordinator shard from being retired.
 const PARTICIPANT_RECORDS_WAIT_MS: u64 = 60_000;
 /// Pause after the disk had no space.
@@ -136,6 +138,8 @@ pub struct Flusher {
     persisted: Lsn,
     /// The next start reads the log from here, or from a later LSN.
     recovery_from: Lsn,
+    /// The archive may have no links to the log from here on.
+    unlinked_from: Option<Lsn>,
     /// Recovery should read no earlier LSN, because the log is damaged there.
     readable_from: Lsn,
     /// How long recovery may take to replay this log.
@@ -265,21 +269,16 @@ impl Flusher {
     }
 
     /// Retires the log that is beyond its retention, unless a backup is linking it.
-    pub(crate) fn retire_log(&self, shard: &mut Shard, context: &Context) {
+    pub(crate) fn retire_log(&mut self, shard: &mut Shard, context: &Context) {
+        self.unlinked_from = context.disk.settings.has_archive.then(|| first_unlinked(shard, context));
         if self.kept_for != Some(KeptFor::Backup) {
-            shard.log.retain(self.keeps_log_from(shard, context), context.clock.now_ms());
+            shard.log.retain(self.keeps_log_from(), context.clock.now_ms());
         }
     }
 
-    /// Recovery needs the log from this LSN on, or the archive has not linked it yet. An archive that stalls holds only the
-    /// shard's share of its backlog.
-    pub(crate) fn keeps_log_from(&self, shard: &Shard, context: &Context) -> Lsn {
-        let (settings, linked) = (&context.disk.settings, context.published.linked(shard.id));
-        let share_bytes = settings.archive_backlog_bytes / u64::from(settings.shards);
-        match settings.has_archive && shard.log.closed_bytes_behind(linked) <= share_bytes {
-            true => self.recovery_from.min(linked),
-            false => self.recovery_from,
-        }
+    /// Recovery or the archive needs the log from this LSN on.
+    pub(crate) fn keeps_log_from(&self) -> Lsn {
+        self.unlinked_from.map_or(self.recovery_from, |unlinked| unlinked.min(self.recovery_from))
     }
 
     /// Asks for a flush of all that is written by now. Returns its number, to be compared with `ended`.
@@ -608,4 +607,14 @@ impl Flusher {
         reaper::free(flush.frozen);
         flush.garbage
     }
+}
+
+/// An archive that stalls holds at most the shard's share of its backlog, and within a bound on the disk no more than a
+/// replica would.
+fn first_unlinked(shard: &Shard, context: &Context) -> Lsn {
+    let (settings, linked) = (&context.disk.settings, context.published.linked(shard.id));
+    let share_bytes = settings.archive_backlog_bytes / u64::from(settings.shards);
+    let max_bytes = settings.budget.map_or(share_bytes, |budget| budget.replica_log_bytes.min(share_bytes));
+    let recent = shard.log.first_recent(context.clock.now_ms(), ARCHIVE_LINKS_WITHIN_MS);
+    if shard.log.closed_bytes_behind(linked) <= max_bytes { recent.min(linked) } else { recent }
 }

@@ -43,8 +43,6 @@ pub(super) struct OpenArchive {
     seen_ms: Cell<u64>,
     /// A part of the log is missing since the last base, because it cannot be read.
     pub damage: RefCell<Option<String>>,
-    /// From the request for a backup until it is a base.
-    pub is_making_base: Cell<bool>,
     /// A base was begun since the unfinished uploads were last aborted.
     pub is_uploading: Cell<bool>,
     pub data_files: DataFiles,
@@ -81,14 +79,13 @@ impl OpenArchive {
             log_bytes,
             seen_ms,
             damage,
-            is_making_base: Cell::new(false),
             is_uploading: Cell::new(false),
         }
     }
 
     pub(super) async fn link(self: Rc<Self>) {
         loop {
-            let linked = self.shipper.link_new(self.is_making_base.get());
+            let linked = self.shipper.link_new();
             let bounded =
                 linked.and_then(|()| self.bound_backlog()).and_then(|()| self.check_clock(now_ms()));
             self.shipper.status.note(Activity::Links, bounded);

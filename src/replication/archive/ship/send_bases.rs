@@ -32,7 +32,6 @@ impl OpenArchive {
         let mut has_failed = false;
         loop {
             let made = self.base_if_due().await;
-            self.is_making_base.set(false);
             let has_recovered = std::mem::replace(&mut has_failed, made.is_err()) && made.is_ok();
             self.shipper.status.note(Activity::Base, made);
             if self.is_uploading.get() || has_recovered || cleanup.is_some_and(|due| due <= Instant::now()) {
@@ -84,7 +83,6 @@ impl OpenArchive {
         if_there(fs::rename(&wanted, &begun)).map_err(at_path(&wanted))?;
         let outdated = self.settings.ahead_of_clock(&self.location).await?;
         let (answer, answered) = oneshot::channel();
-        self.is_making_base.set(true);
         self.shipper
             .node_asks
             .send(ArchiveRequest::Backup(answer))

@@ -58,7 +58,7 @@ impl OpenArchive {
         }
         self.is_ours().await?;
         // A segment may be new since a moment.
-        self.shipper.link_new(self.is_making_base.get())?;
+        self.shipper.link_new()?;
         let (least_ms, now_ms) = (self.least_ms.get(), now_ms());
         self.check_clock(now_ms)?;
         let time_ms = now_ms.saturating_sub(late.as_millis() as u64).max(least_ms.min(now_ms));

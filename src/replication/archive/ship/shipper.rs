@@ -107,18 +107,13 @@ impl Shipper {
         (0..self.node.shards).map(ShardId)
     }
 
-    /// Links new segments, and lets the logs retire them. A log without links is not needed, unless a base is being made:
-    /// the links will begin where that ends.
-    pub(super) fn link_new(&self, is_making_base: bool) -> Result<(), String> {
-        for shard in self.working_shards() {
-            let (upto, links) = (self.published.upto(shard), self.links_of(shard));
-            let had_none = links.is_empty().map_err(|error| error.to_string())?;
-            links.add().map_err(|error| error.to_string())?;
-            if !(had_none && is_making_base) {
-                self.published.note_linked(shard, upto);
-            }
-        }
-        Ok(())
+    /// Links new segments, and lets the logs retire them. One shard's error does not hold up the others.
+    pub(super) fn link_new(&self) -> Result<(), String> {
+        let link = |shard| {
+            let upto = self.published.upto(shard);
+            self.links_of(shard).add().map(|()| self.published.note_linked(shard, upto))
+        };
+        self.working_shards().map(link).fold(Ok(()), Result::and).map_err(|error| error.to_string())
     }
 
     fn working_shards(&self) -> impl Iterator<Item = ShardId> {

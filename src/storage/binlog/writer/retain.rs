@@ -56,6 +56,13 @@ impl Writer {
         }
     }
 
+    /// Internal: the first LSN of the oldest segment that was written within so much of this time.
+    #[doc(hidden)]
+    pub fn first_recent(&self, now_ms: u64, within_ms: u64) -> Lsn {
+        let recent = self.sealed.iter().find(|sealed| sealed.time_ms.abs_diff(now_ms) < within_ms);
+        recent.map_or(self.header.first, |sealed| sealed.first)
+    }
+
     /// The first LSN that is not retired.
     pub fn first_kept(&self) -> Lsn {
         self.sealed.front().map_or(self.header.first, |oldest| oldest.first)

@@ -73,5 +73,9 @@ fn retention(data_bytes: u64, disk_bytes: u64, bound: &DiskBound) -> Retention {
         retention.max_bytes = budget.replica_log_bytes.max(free_bytes);
         retention.bytes = retention.bytes.min(budget.log_bytes.max(free_bytes));
     }
+    // The archive reads the log like a replica.
+    if settings.has_archive {
+        retention.bytes = retention.readers_bytes.min(retention.max_bytes);
+    }
     retention
 }
