@@ -22,56 +22,45 @@ impl Run {
         self.0.start / 8..self.0.end.div_ceil(8)
     }
 
-    /// Sets the bits of `block` that lie outside the run to `filler`. The block begins at byte `from` of the
-    /// value.
-    fn mask(&self, from: u64, block: &mut [u8], filler: bool) {
-        let mut fill = |at: u64, outside: u8| {
-            if let Some(byte) = at.checked_sub(from).and_then(|at| block.get_mut(at as usize)) {
-                *byte = if filler { *byte | outside } else { *byte & !outside };
-            }
-        };
-        let (head, tail) = (self.0.start % 8, self.0.end % 8);
-        if head != 0 {
-            fill(self.0.start / 8, !(0xff >> head));
-        }
-        if tail != 0 {
-            fill(self.0.end / 8, 0xff >> tail);
-        }
+    /// The bits of this byte of the value that lie within the run.
+    fn inside(&self, at: u64) -> u8 {
+        let before = |bit: u64| !(0xff_u16 >> bit.saturating_sub(at * 8).min(8)) as u8;
+        before(self.0.end) & !before(self.0.start)
     }
 
-    /// Calls `visit` with each block, with the bits outside the run set to `filler`, until it returns `Some`.
+    /// Calls `visit` like `string::visit_range`, until it returns `Some`.
     fn search<T>(
         &self,
         tx: &mut Tx<'_>,
         key: KeyRef<'_>,
         row: &Row,
-        filler: bool,
         mut block_bytes: u64,
-        mut visit: impl FnMut(u64, &[u8]) -> Option<T>,
+        mut visit: impl FnMut(Range<u64>, &[u8]) -> Option<T>,
     ) -> Result<Option<T>, Stop> {
-        let Range { mut start, end } = self.bytes();
-        while start < end {
+        let (Range { mut start, end }, mut found) = (self.bytes(), None);
+        while start < end && found.is_none() {
             let upto = end.min(start + block_bytes);
-            let mut block = string::read_range(tx, key, row, start..upto)?.to_vec();
-            self.mask(start, &mut block, filler);
-            if let Some(found) = visit(start, &block) {
-                return Ok(Some(found));
-            }
+            string::visit_range(tx, key, row, start..upto, |part, stored| {
+                found = found.take().or_else(|| visit(part, stored));
+            })?;
             (start, block_bytes) = (upto, BLOCK_BYTES.min(32 * block_bytes));
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Number of set bits.
     pub fn count(&self, tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row) -> Result<u64, Stop> {
         let mut count = 0;
-        let add = |_, block: &[u8]| {
-            let (words, rest) = block.as_chunks();
-            count += words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum::<u64>();
-            count += rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
+        let add = |part: Range<u64>, stored: &[u8]| {
+            let ones = |at: usize| u64::from((stored[at] & self.inside(part.start + at as u64)).count_ones());
+            count += match stored {
+                [] => 0,
+                [_] => ones(0),
+                [_, middle @ .., _] => ones(0) + count_ones(middle) + ones(stored.len() - 1),
+            };
             None::<()>
         };
-        self.search(tx, key, row, false, BLOCK_BYTES, add)?;
+        self.search(tx, key, row, BLOCK_BYTES, add)?;
         Ok(count)
     }
 
@@ -84,13 +73,30 @@ impl Run {
         bit: bool,
     ) -> Result<Option<u64>, Stop> {
         let dull = if bit { 0 } else { 0xff };
-        let find = |from: u64, block: &[u8]| {
-            let at = block.iter().position(|byte| *byte != dull)?;
-            let within = (block[at] ^ dull).leading_zeros();
-            Some((from + at as u64) * 8 + u64::from(within))
+        let find = |part: Range<u64>, stored: &[u8]| {
+            let in_byte = |at: usize| {
+                let (byte, at) = (stored.get(at).copied().unwrap_or(0), part.start + at as u64);
+                let wanted = (byte ^ dull) & self.inside(at);
+                (at < part.end && wanted != 0).then(|| at * 8 + u64::from(wanted.leading_zeros()))
+            };
+            // Behind the first byte, only the last one can have bits outside the run.
+            in_byte(0).or_else(|| in_byte(1 + count_leading(stored.get(1..).unwrap_or_default(), dull)))
         };
-        self.search(tx, key, row, !bit, FIRST_BLOCK_BYTES, find)
+        self.search(tx, key, row, FIRST_BLOCK_BYTES, find)
     }
+}
+
+fn count_ones(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
+    words.chain(rest.iter().map(|byte| byte.count_ones())).map(u64::from).sum()
+}
+
+/// How many of the first bytes equal this one.
+fn count_leading(bytes: &[u8], byte: u8) -> usize {
+    const AT_ONCE: usize = 32;
+    let whole = bytes.as_chunks().0.iter().take_while(|chunk| **chunk == [byte; AT_ONCE]).count() * AT_ONCE;
+    whole + bytes[whole..].iter().take_while(|other| **other == byte).count()
 }
 
 /// Edits of a value's bits. They are collected and written by `finish`.
@@ -203,11 +209,35 @@ mod tests {
         assert_eq!(memory.element_reads, 0);
     }
 
+    #[test]
+    fn the_first_zero_may_be_behind_the_stored_bytes_of_a_piece() {
+        let mut memory = Memory::default();
+        let write = |tx: &mut Tx<'_>| {
+            let key = tx.key(b"k");
+            let row = string::write_range(tx, key, None, 0, &[0xff; 100])?;
+            let row = string::write_range(tx, key, Some(row), 1 << 20, &[0xff])?;
+            tx.put(key, row, None);
+            Ok(())
+        };
+        memory.run(scope(), write).0.unwrap();
+        for (run, expected) in
+            [(3..9_000, Some(800)), (3..800, None), (3..801, Some(800)), (803..805, Some(803))]
+        {
+            let find = |tx: &mut Tx<'_>| {
+                let row = tx.row(tx.key(b"k"))?.expect("it was put");
+                Run(run.clone()).position(tx, tx.key(b"k"), &row, false)
+            };
+            assert_eq!(memory.run(scope(), find).0.unwrap(), expected, "{run:?}");
+        }
+    }
+
     proptest! {
         #[test]
         fn edits_of_any_value_do_what_they_do_to_plain_bytes(
             length in prop_oneof![0..40_usize, STRING_INLINE_MAX_BYTES - 9..STRING_INLINE_MAX_BYTES + 9],
             edits in prop::collection::vec((0..(STRING_PIECE_BYTES as u64) * 48, 1..=64_u32, any::<u64>()), 1..6),
+            start_at: prop::sample::Index,
+            run_bits in prop_oneof![1..20_u64, 1..u64::from(u32::MAX)],
         ) {
             let mut memory = Memory::default();
             let mut model: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
@@ -235,7 +265,8 @@ mod tests {
                 prop_assert_eq!(seen, number & mask(bits));
             }
             let total = model.len() as u64 * 8;
-            let (from, to) = (total / 7, total - total / 9);
+            let from = start_at.index(total as usize) as u64;
+            let to = total.min(from + run_bits);
             let read = |tx: &mut Tx<'_>| {
                 let key = tx.key(b"k");
                 let row = tx.row(key)?.expect("it was put");

@@ -93,22 +93,43 @@ pub fn read(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row) -> Result<Blob, Stop> {
 
 /// A part of the value; `range` must lie within it.
 pub fn read_range(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, range: Range<u64>) -> Result<Blob, Stop> {
+    if let Body::Inline(value) = &row.body {
+        return Ok(value.slice(range.start as usize..range.end as usize));
+    }
+    let (mut value, len) = (Vec::new(), (range.end - range.start) as usize);
+    visit_range(tx, key, row, range, |part, stored| {
+        value.reserve_exact(len - value.len());
+        value.extend_from_slice(stored);
+        value.resize(value.len() + (part.end - part.start) as usize - stored.len(), 0);
+    })?;
+    Ok(value.into())
+}
+
+/// As `read_range`, without a copy. `visit` gets each part of the range in order, and the bytes with which it begins. The
+/// rest of a part is zeros. After an error, parts may have been left out.
+pub(super) fn visit_range(
+    tx: &mut Tx<'_>,
+    key: KeyRef<'_>,
+    row: &Row,
+    range: Range<u64>,
+    mut visit: impl FnMut(Range<u64>, &[u8]),
+) -> Result<(), Stop> {
     assert!(range.start <= range.end && range.end <= len(row), "the caller has cut the range to the value");
     let version = match &row.body {
-        Body::Inline(value) => return Ok(value.slice(range.start as usize..range.end as usize)),
+        Body::Inline(value) => {
+            visit(range.clone(), &value[range.start as usize..range.end as usize]);
+            return Ok(());
+        }
         Body::Pieces { version, .. } => *version,
         Body::Elements { .. } => unreachable!("{NO_ELEMENTS}"),
     };
     spend(tx, &range)?;
-    let mut value = Vec::with_capacity((range.end - range.start) as usize);
     tx.for_each_together(parts(&range), |tx, part| {
         let piece = tx.element(key, version, &part.sub())?.unwrap_or_default();
-        let stored = &piece[part.from.min(piece.len())..part.to.min(piece.len())];
-        value.extend_from_slice(stored);
-        value.resize(value.len() + part.len() - stored.len(), 0);
+        let start = part.start() + part.from as u64;
+        visit(start..start + part.len() as u64, &piece[part.from.min(piece.len())..part.to.min(piece.len())]);
         Ok(())
-    })?;
-    Ok(value.into())
+    })
 }
 
 /// The row of a new value, without expiry. Stores the pieces of a long value under a new version.
