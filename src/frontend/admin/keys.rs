@@ -109,8 +109,10 @@ fn scan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         && runs.len() < Knob::ScanRuns.lower(limits::SCAN_RUNS_MAX)
     {
         let mut run = ctx.node.map.placement().run_from(at.slot);
-        let own = (run.from.0..=run.last.0).map(Slot).take_while(|slot| answers_for(ctx, *slot));
-        run.last = own.last().unwrap_or(run.from);
+        if ctx.node.map.own().is_some() {
+            let own = (run.from.0..=run.last.0).map(Slot).take_while(|slot| answers_for(ctx, *slot));
+            run.last = own.last().unwrap_or(run.from);
+        }
         runs.push(run);
         next = start_after(ctx, run.last);
         if next.is_some_and(|next| !answers_for(ctx, next.slot)) {
