@@ -2,7 +2,8 @@
 //!
 //! While the data is not much larger than the cache's line of the memory budget, the cache may take all of that line.
 //! Beyond that, most of a cached block would never be read. The cache then holds little more than the indexes and
-//! filters, and the shards use the rest for the rows and elements that clients ask for.
+//! filters, and the shards use the rest for the rows and elements that clients ask for. What RocksDB keeps of each open file
+//! outside the cache comes out of the same line.
 
 use rocksdb::Cache;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,6 +14,10 @@ const STEPS: usize = 16;
 /// The capacity beside indexes and filters, and the largest capacity, in steps.
 const DATA_STEPS: usize = 2;
 const MAX_STEPS: usize = 20;
+/// Open files do not take the capacity below this.
+const MIN_STEPS: usize = 4;
+/// The reader and the metadata of a file, as measured.
+const OPEN_FILE_BYTES: usize = 13 << 10;
 
 /// The sizes of files' contents in memory.
 #[derive(Clone, Copy, Default)]
@@ -21,6 +26,7 @@ pub(super) struct FileContents {
     pub index_bytes: usize,
     /// Of keys and values.
     pub data_bytes: usize,
+    pub files: usize,
 }
 
 pub(super) struct BlockCache {
@@ -29,6 +35,7 @@ pub(super) struct BlockCache {
     /// Of all stores. Only threads that may block lock it.
     contents: Mutex<FileContents>,
     capacity: AtomicUsize,
+    files: AtomicUsize,
 }
 
 impl BlockCache {
@@ -37,7 +44,13 @@ impl BlockCache {
         let mut cache = Cache::new_hyper_clock_cache(line_bytes * MAX_STEPS / STEPS, 0);
         let capacity = capacity(line_bytes, FileContents::default());
         cache.set_capacity(capacity);
-        BlockCache { cache, line_bytes, contents: Mutex::default(), capacity: capacity.into() }
+        BlockCache {
+            cache,
+            line_bytes,
+            contents: Mutex::default(),
+            capacity: capacity.into(),
+            files: 0.into(),
+        }
     }
 
     /// Notes that the files of one store have changed.
@@ -45,6 +58,8 @@ impl BlockCache {
         let mut all = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
         all.index_bytes = all.index_bytes + after.index_bytes - before.index_bytes;
         all.data_bytes = all.data_bytes + after.data_bytes - before.data_bytes;
+        all.files = all.files + after.files - before.files;
+        self.files.store(all.files, Relaxed);
         let capacity = capacity(self.line_bytes, *all);
         self.capacity.store(capacity, Relaxed);
         self.cache.clone().set_capacity(capacity);
@@ -55,12 +70,12 @@ impl BlockCache {
         holds_data(self.line_bytes, *self.contents.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The part of its line that the cache takes, which may be more than 1. A cache whose capacity was lowered evicts
-    /// only when it is given new blocks.
+    /// The part of its line that the cache and the open files take, which may be more than 1. A cache whose capacity was
+    /// lowered evicts only when it is given new blocks.
     pub fn share_of_line(&self) -> f64 {
         let step = (self.line_bytes / STEPS).max(1);
         let steps = (self.cache.get_usage() / step).max(self.capacity.load(Relaxed) / step);
-        steps.min(MAX_STEPS) as f64 / STEPS as f64
+        (steps + self.files.load(Relaxed) * OPEN_FILE_BYTES / step).min(MAX_STEPS) as f64 / STEPS as f64
     }
 }
 
@@ -71,10 +86,12 @@ fn holds_data(line_bytes: usize, contents: FileContents) -> bool {
 fn capacity(line_bytes: usize, contents: FileContents) -> usize {
     let step = (line_bytes / STEPS).max(1);
     let steps = |bytes: usize| bytes.div_ceil(step) + DATA_STEPS;
-    step * match holds_data(line_bytes, contents) {
+    let max_steps = MAX_STEPS.saturating_sub(contents.files * OPEN_FILE_BYTES / step).max(MIN_STEPS);
+    let wanted = match holds_data(line_bytes, contents) {
         true => steps(contents.index_bytes + contents.data_bytes).min(STEPS),
-        false => steps(contents.index_bytes).min(MAX_STEPS),
-    }
+        false => steps(contents.index_bytes),
+    };
+    step * wanted.min(max_steps)
 }
 
 #[cfg(test)]
@@ -88,10 +105,23 @@ mod tests {
         for (index_mib, data_mib, steps) in
             [(0, 0, 2), (1, 5, 8), (1, 30, 16), (3, 300, 5), (30, 3_000, 20), (0, 0, 2)]
         {
-            let after = FileContents { index_bytes: index_mib << 20, data_bytes: data_mib << 20 };
+            let after = FileContents { index_bytes: index_mib << 20, data_bytes: data_mib << 20, files: 1 };
             cache.resize(std::mem::replace(&mut before, after), after);
             assert_eq!(cache.share_of_line() * 16.0, f64::from(steps), "{data_mib} MiB of data");
             assert_eq!(cache.holds_data(), data_mib <= 32);
+        }
+    }
+
+    #[test]
+    fn open_files_take_their_memory_from_the_same_line() {
+        for (index_mib, files, capacity_mib, steps) in
+            [(3, 400, 5, 10), (30, 400, 15, 20), (30, 9_000, 4, 20)]
+        {
+            let cache = BlockCache::new(16 << 20);
+            let contents = FileContents { index_bytes: index_mib << 20, data_bytes: 3_000 << 20, files };
+            cache.resize(FileContents::default(), contents);
+            assert_eq!(cache.capacity.load(Relaxed), capacity_mib << 20, "{files} files");
+            assert_eq!(cache.share_of_line() * 16.0, f64::from(steps), "{files} files");
         }
     }
 }

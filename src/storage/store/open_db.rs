@@ -12,7 +12,7 @@ use super::lookup::reading;
 use super::options::{self, LevelSizes, SharedMemory, StoreOptions};
 use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
-use super::sizes::Sizes;
+use super::sizes::{Sizes, count_files};
 use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
 use super::{StoreError, full_disk, kept_files, torn_manifest};
@@ -165,6 +165,7 @@ impl OpenDb {
             self.large_indexes.adapt(&self.db, family, &sizes);
             all.index_bytes += sizes.index_bytes + sizes.filter_bytes;
             all.data_bytes += sizes.data_bytes;
+            all.files += count_files(&self.db, family)?;
         }
         self.blocks.resize(told.0, all);
         *told = (all, file_bytes);

@@ -3,7 +3,7 @@
 use super::StoreError;
 use super::families::Database;
 use super::key::Family;
-use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
+use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, num_files_at_level};
 
 pub(super) struct Sizes {
     pub entries: usize,
@@ -31,4 +31,14 @@ impl Sizes {
             filter_bytes: size("filter block size")?,
         })
     }
+}
+
+pub(super) fn count_files(db: &Database, family: Family) -> Result<usize, StoreError> {
+    /// RocksDB's default.
+    const LEVELS: usize = 7;
+    let at_level = |level| {
+        let count = db.property_int_value_cf(db.family(family), num_files_at_level(level));
+        Ok(count.map_err(StoreError::of("counting files"))?.unwrap_or(0) as usize)
+    };
+    (0..LEVELS).map(at_level).sum()
 }
