@@ -10,6 +10,7 @@ SCENARIOS = {
     "beside-kvrocks": "CPU per operation beside Kvrocks, with ten times more data than memory",
     "json-and-bloom": "the same for JSON documents and Bloom filters",
     "applications": "the same for sessions, timelines, backlogs and scripts; also at a fixed rate",
+    "small-changes": "the same for small changes to larger values, with the bytes that they write",
     "latency": "latency at fixed rates beside Kvrocks and Redis, as a chart",
     "bulk-load": "how evenly a bulk load goes, and how long a quiet client waits beside it",
     "stale-reads": "how often a read at a replica misses the write before it, beside Redis",

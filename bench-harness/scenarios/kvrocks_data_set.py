@@ -42,6 +42,7 @@ def parse(description: str | None, names: list[str]) -> argparse.Namespace:
     parser.add_argument("--kvrocks", default="kvrocks", help="the server to compare with")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=positive, default=2, help="for each server in a round")
+    parser.add_argument("--operations", type=int, help="for each server in a round, instead of --seconds")
     parser.add_argument("--rate", type=int, help="operations per second; by default as many as a server answers")
     parser.add_argument("--dir", type=Path, help="keep the data here; what an earlier run has filled is used again")
     parser.add_argument("--scale", type=positive, default=1, help="so many times as many keys, with the same memory")
@@ -55,7 +56,8 @@ def parse(description: str | None, names: list[str]) -> argparse.Namespace:
 def compare(scenario: str, description: str | None, data_of_scale: Callable[[float], Data], budget_mib: int) -> None:
     options = parse(description, list(data_of_scale(1).loads()))
     shape, data = Shape(options.scale), data_of_scale(options.scale)
-    pace = ["--seconds", str(options.seconds), *(["--rate", str(options.rate)] if options.rate else [])]
+    length = ["-n", str(options.operations)] if options.operations else ["--seconds", str(options.seconds)]
+    pace = [*length, *(["--rate", str(options.rate)] if options.rate else [])]
     with tempfile.TemporaryDirectory(prefix="haypile-bench-") as temporary:
         # Apart from those of `beside-kvrocks`, which has other data.
         directory = (options.dir or Path(temporary)).resolve() / scenario

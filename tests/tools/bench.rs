@@ -291,6 +291,24 @@ fn the_comparison_with_kvrocks_runs_every_load_and_is_published() {
 }
 
 #[test]
+fn the_loads_of_small_changes_find_the_keys_of_their_fill() {
+    let dir = TempDir::new().expect("there is room");
+    let at = |name: &str| dir.path().join(name);
+    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
+    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
+    let mut scenario = Command::new("python3");
+    scenario.current_dir(dir.path()).arg(haypile_tests::repository().join("bench-harness/run.py"));
+    scenario.args(["small-changes", "--haypile"]).arg(haypile_binary());
+    scenario.args(
+        "--kvrocks ./kvrocks --scale 0.001 --rounds 1 --seconds 0.05 --operations 400 --dir .".split(' '),
+    );
+    let table = String::from_utf8(run(scenario).stdout).expect("it is text");
+    assert_eq!(table.lines().filter(|line| line.contains(" | `")).count(), 7, "{table}");
+    let server = Server::start_on(&at("small-changes/haypile"), Options { shards: 0, ..Options::shards(1) });
+    assert_eq!(server.client().ask("DBSIZE"), Value::Int(880));
+}
+
+#[test]
 fn latency_at_fixed_rates_is_drawn_without_the_runs_that_failed() {
     let dir = TempDir::new().expect("there is room");
     let at = |name: &str| dir.path().join(name);
