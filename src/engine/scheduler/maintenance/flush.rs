@@ -38,7 +38,7 @@ const FILLED_BYTES_PER_MS: u64 = 600_000;
 const GARBAGE_WAIT_MS: u64 = 10_000;
 /// The same on a full disk.
 const GARBAGE_WAIT_FULL_MS: u64 = 500;
-/// With an archive, every segment stays this long: its links begin anew after a base, and after a move to another disk.
+/// With an archive, every segment stays this long: after a move to another disk, the newest ones have no links there.
 const ARCHIVE_LINKS_WITHIN_MS: u64 = 5_000;
 /// How long an unflushed participant record may keep the log of its coordinator shard from being retired.
 const PARTICIPANT_RECORDS_WAIT_MS: u64 = 60_000;

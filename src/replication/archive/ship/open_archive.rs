@@ -43,6 +43,8 @@ pub(super) struct OpenArchive {
     seen_ms: Cell<u64>,
     /// A part of the log is missing since the last base, because it cannot be read.
     pub damage: RefCell<Option<String>>,
+    /// From the request for a backup until the log is linked from its end on.
+    pub awaits_backup: Cell<bool>,
     /// A base was begun since the unfinished uploads were last aborted.
     pub is_uploading: Cell<bool>,
     pub data_files: DataFiles,
@@ -79,13 +81,14 @@ impl OpenArchive {
             log_bytes,
             seen_ms,
             damage,
+            awaits_backup: Cell::new(false),
             is_uploading: Cell::new(false),
         }
     }
 
     pub(super) async fn link(self: Rc<Self>) {
         loop {
-            let linked = self.shipper.link_new();
+            let linked = self.shipper.link_new(self.awaits_backup.get());
             let bounded =
                 linked.and_then(|()| self.bound_backlog()).and_then(|()| self.check_clock(now_ms()));
             self.shipper.status.note(Activity::Links, bounded);

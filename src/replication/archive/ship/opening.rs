@@ -62,7 +62,7 @@ impl Shipper {
     /// Links new segments, unless the backlog is already over its limit.
     fn link_some(&self) -> Result<(), String> {
         if self.waiting_bytes()? <= self.backlog_bytes {
-            return self.link_new();
+            return self.link_new(false);
         }
         self.shards().for_each(|shard| self.published.note_linked(shard, self.published.upto(shard)));
         Ok(())

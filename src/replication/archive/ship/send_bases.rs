@@ -32,6 +32,7 @@ impl OpenArchive {
         let mut has_failed = false;
         loop {
             let made = self.base_if_due().await;
+            self.awaits_backup.set(false);
             let has_recovered = std::mem::replace(&mut has_failed, made.is_err()) && made.is_ok();
             self.shipper.status.note(Activity::Base, made);
             if self.is_uploading.get() || has_recovered || cleanup.is_some_and(|due| due <= Instant::now()) {
@@ -83,6 +84,7 @@ impl OpenArchive {
         if_there(fs::rename(&wanted, &begun)).map_err(at_path(&wanted))?;
         let outdated = self.settings.ahead_of_clock(&self.location).await?;
         let (answer, answered) = oneshot::channel();
+        self.awaits_backup.set(true);
         self.shipper
             .node_asks
             .send(ArchiveRequest::Backup(answer))
@@ -113,6 +115,7 @@ impl OpenArchive {
             self.begun_bytes.set(self.shipper.waiting_bytes()?);
             self.begun.set(self.begun.get() + 1);
         }
+        self.awaits_backup.set(false);
         self.is_uploading.set(true);
         let oldest_ms = match self.shipper.days {
             0 => 0,

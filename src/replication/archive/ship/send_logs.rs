@@ -58,7 +58,7 @@ impl OpenArchive {
         }
         self.is_ours().await?;
         // A segment may be new since a moment.
-        self.shipper.link_new()?;
+        self.shipper.link_new(self.awaits_backup.get())?;
         let (least_ms, now_ms) = (self.least_ms.get(), now_ms());
         self.check_clock(now_ms)?;
         let time_ms = now_ms.saturating_sub(late.as_millis() as u64).max(least_ms.min(now_ms));

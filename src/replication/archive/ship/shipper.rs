@@ -107,13 +107,17 @@ impl Shipper {
         (0..self.node.shards).map(ShardId)
     }
 
-    /// Links new segments, and lets the logs retire them. One shard's error does not hold up the others.
-    pub(super) fn link_new(&self) -> Result<(), String> {
-        let link = |shard| {
+    /// Links new segments, and lets the logs retire them. After an error the later shards get no links,
+    /// because nothing would be sent or let go. `awaits_backup`: links may have to begin where a backup ends.
+    pub(super) fn link_new(&self, awaits_backup: bool) -> Result<(), String> {
+        for shard in self.working_shards() {
             let upto = self.published.upto(shard);
-            self.links_of(shard).add().map(|()| self.published.note_linked(shard, upto))
-        };
-        self.working_shards().map(link).fold(Ok(()), Result::and).map_err(|error| error.to_string())
+            self.links_of(shard).add().map_err(|error| error.to_string())?;
+            if !awaits_backup {
+                self.published.note_linked(shard, upto);
+            }
+        }
+        Ok(())
     }
 
     fn working_shards(&self) -> impl Iterator<Item = ShardId> {
