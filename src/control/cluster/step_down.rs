@@ -5,14 +5,12 @@ use super::manager::ask_all;
 use super::membership::{change_members, is_nearly_caught_up, own_groups};
 use super::{Cluster, damage, health};
 use haypile_base::clock::{boot_ms, now_ms};
-use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::health::{Impairment, stalls_more};
 use haypile_cluster::layout::collector;
-use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
+use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
-use haypile_storage::binlog::Lsn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -52,7 +50,8 @@ pub async fn run(cluster: Rc<Cluster>) {
 }
 
 async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), String> {
-    if cluster.roles.assigned().own().is_empty() {
+    let is_taking = || !cluster.taking.borrow().is_empty();
+    if cluster.roles.assigned().own().is_empty() && !is_taking() {
         return Ok(());
     }
     let better = better_nodes(cluster, impairment).await;
@@ -62,6 +61,11 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
             && (cluster.is_async(group.table)
                 || group.has_majority(|voter| better.contains(voter) || !group.has(voter)))
     };
+    // Without room for its opening records, this node does not become the primary that the map names.
+    if impairment == Impairment::FullDisk && has_successor(cluster, helps) && lasts(is_taking).await {
+        await_election(cluster).await;
+        return Ok(());
+    }
     let (epoch, mut changes) =
         (cluster.epoch(), vec![next_groups(cluster, helps).into_values().flatten().collect()]);
     damage::hold_back(cluster, &mut changes);
@@ -74,12 +78,9 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
         _ => Vec::new(),
     };
     if let Err(why) = change_members(cluster, epoch, changed).await {
-        if stay_unwritten(cluster, &ends).await {
-            tracing::warn!(
-                slots,
-                "a full disk keeps the log from being written: the others are to elect new primaries"
-            );
-            await_election(cluster, epoch).await;
+        // A hand-over waits in vain for records that cannot be sent. They are not acknowledged, so an election may drop them.
+        if lasts(|| ends.iter().any(|(shard, end)| cluster.cores.published_upto(*shard) < *end)).await {
+            await_election(cluster).await;
         }
         return Err(why);
     }
@@ -87,21 +88,27 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
     Ok(())
 }
 
-/// Whether records up to these ends of the logs cannot be sent to the replicas, and that lasts. A hand-over waits for
-/// them in vain. They are not acknowledged, so an election may drop them.
-async fn stay_unwritten(cluster: &Cluster, ends: &[(ShardId, Lsn)]) -> bool {
-    let are_written = || ends.iter().all(|(shard, end)| cluster.cores.published_upto(*shard) >= *end);
+/// Whether another node may lead any of the slots that the map gives to this one.
+fn has_successor(cluster: &Cluster, may_lead: impl Fn(&ReplicaGroup, &str) -> bool) -> bool {
+    let stored = cluster.stored.borrow();
+    let mut own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    own.any(|(group, _)| group.members.iter().any(|node| may_lead(group, node)))
+}
+
+/// Whether the log stays held up, as this condition shows.
+async fn lasts(is_held_up: impl Fn() -> bool) -> bool {
     let began = Instant::now();
-    while !are_written() && began.elapsed() < UNWRITTEN_FOR {
+    while is_held_up() && began.elapsed() < UNWRITTEN_FOR {
         sleep(RETRY).await;
     }
-    !are_written()
+    is_held_up()
 }
 
 /// Sends no heartbeats until there is a newer map, so that the leases of this node expire.
-async fn await_election(cluster: &Cluster, epoch: u32) {
+async fn await_election(cluster: &Cluster) {
+    tracing::warn!("a full disk keeps the log from being written: the others are to elect new primaries");
     cluster.awaits_election.set(true);
-    let began = Instant::now();
+    let (began, epoch) = (Instant::now(), cluster.epoch());
     while cluster.epoch() == epoch && began.elapsed() < ELECTION_WAIT {
         sleep(RETRY).await;
     }

@@ -14,6 +14,10 @@ pub fn may_vote(cluster: &Cluster, call: &VoteRequest) -> Result<(), String> {
     if !own.is_empty() && cluster.lease_for(&own) > boot_ms() {
         return Err("it is the primary".into());
     }
+    // The records that it cannot write would make it the newest copy.
+    if call.against == cluster.id && cluster.awaits_election.get() {
+        return Err("it has given up its slots".into());
+    }
     cluster.member.borrow().may_vote(call, cluster.epoch(), boot_ms()).map_err(str::to_owned)
 }
 
