@@ -203,6 +203,23 @@ fn a_node_starts_with_bad_system_rows_indexes_and_footers() {
     }
 }
 
+/// A power cut can take the copy of the system rows.
+#[test]
+fn a_shard_whose_system_rows_are_lost_comes_from_the_primary() {
+    let primary = Server::start(Options::shards(1));
+    let follows = format!("127.0.0.1 {}", primary.port());
+    let mut replica = Server::start(Options::shards(1).with(&["--replicaof", &follows]));
+    set(&primary, 0..KEYS);
+    eventually("the replica has all", || caught_up(&replica, &primary));
+    replica.terminate();
+    flip_bit(&data_files(&replica)[0], 20);
+    fs::remove_file(replica.data_dir().join("shard-000/db/SYSTEM")).unwrap();
+    replica.restart();
+    eventually("the replica has all", || caught_up(&replica, &primary));
+    assert!(replica.data_dir().join("shard-000/set-aside-1").exists());
+    assert_eq!(failing(&replica, 0..KEYS), [0_u64; 0]);
+}
+
 fn pair() -> (Server, Server) {
     let (mut primary, mut replica) = (Server::start(Options::shards(1)), Server::start(Options::shards(2)));
     replicate(&replica, &primary);

@@ -122,6 +122,11 @@ pub(super) fn replace(
     Ok(count)
 }
 
+/// In RocksDB's word, by which a start knows that the shard must come from another copy.
+fn beyond_repair(why: &str) -> io::Error {
+    io::Error::other(format!("Corruption: {why}"))
+}
+
 fn keep(home: &Path, dir: &Path, number: u64, names: &[Vec<u8>]) -> io::Result<()> {
     let place = directories::damaged(home);
     let kept = file_path(&place, number);
@@ -213,8 +218,8 @@ impl Rewrite<'_> {
         let is_unreadable = |key: &[u8]| db.get_pinned_cf(family, key).is_err();
         let mut entries = self.tombstones(&range, is_unreadable)?;
         if range.within(&[], &first).is_some() {
-            let why = "its system rows are damaged, and their copy is out of date. Restore a backup, or give a node with other copies an empty directory";
-            let rows = self.system_rows.ok_or_else(|| io::Error::other(why))?;
+            let why = "its system rows are damaged, and their copy is out of date";
+            let rows = self.system_rows.ok_or_else(|| beyond_repair(why))?;
             for (key, value) in rows.0.iter().filter(|(key, _)| range.has(key) && is_unreadable(key)) {
                 entries.entry(key.to_vec()).or_default().1 = Some(value.clone());
             }
@@ -254,7 +259,7 @@ impl Rewrite<'_> {
                     }
                 }
                 if bytes > TOMBSTONES_MAX_BYTES {
-                    return Err(io::Error::other("too much of it is damaged").into());
+                    return Err(beyond_repair("too much of it is damaged").into());
                 }
             }
         }
