@@ -5,6 +5,7 @@
 use haypile_tests::filling::{existing, fill};
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
+use haypile_tests::nodes::power::log_dir;
 use haypile_tests::nodes::{assert_same, caught_up, eventually, info, pk, replicate, take_writes};
 use haypile_tests::simulator::in_simulated_time;
 use std::fs;
@@ -105,13 +106,21 @@ fn a_primary_gets_it_from_its_replica_and_a_replica_from_its_primary() {
     }
 }
 
+/// The limit holds only for copies, so the log of the second shard must not reach back.
+fn restart_slowly_sending(replica: &mut Server) {
+    let files = fs::read_dir(log_dir(replica, 1)).unwrap().map(|entry| entry.unwrap().path());
+    let flushed: Vec<_> = files.filter(|path| path.extension().is_some_and(|of| of == "log")).collect();
+    replica.restart();
+    flushed.iter().for_each(|segment| fs::remove_file(segment).unwrap());
+    assert_eq!(replica.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+}
+
 #[test]
 fn a_primary_does_not_serve_the_shard_empty_if_its_replica_goes_away() {
     let (mut primary, mut replica) = with_replica();
     // It has not reached its primary since, and sends next to nothing.
     [&mut primary, &mut replica].into_iter().for_each(Server::terminate);
-    replica.restart();
-    assert_eq!(replica.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    restart_slowly_sending(&mut replica);
     harm(&primary, HARMS[0]);
     primary.begin_restart();
     eventually("it asks", || primary.log_tail().contains("recovering them from a replica"));
@@ -225,8 +234,7 @@ fn in_sharding_mode_a_replica_that_has_restarted_is_still_a_copy() {
 fn a_primary_that_has_forgotten_its_replicas_waits_for_the_shard_no_more() {
     let (mut node, mut replica) = with_replica();
     [&mut node, &mut replica].into_iter().for_each(Server::terminate);
-    replica.restart();
-    assert_eq!(replica.client().ask("CONFIG SET copy-bytes-per-second 1"), Value::ok());
+    restart_slowly_sending(&mut replica);
     harm(&node, HARMS[0]);
     node.begin_restart();
     eventually("it asks", || node.log_tail().contains("recovering them from a replica"));
