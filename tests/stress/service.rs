@@ -542,9 +542,9 @@ impl Service {
             let calls = if self.stutters.is_empty() { 1 } else { 3 };
             let (mut tries, mut held) = (0, None);
             recovers("the others serve without a node", || {
-                // Under load, such a cluster is seldom quick three times in a row, even without a fault.
+                // Under load, such a cluster can be too slow even without a fault.
                 tries += 1;
-                if tries > 6 && calls > 1 && self.begins_segments_often() {
+                if tries > 6 && self.begins_segments_often() {
                     held.get_or_insert_with(|| self.clients.hold());
                 }
                 (0..calls).try_for_each(|_| call_quickly().map(|()| sleep(QUICK)))
