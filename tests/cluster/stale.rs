@@ -6,7 +6,7 @@ use haypile_tests::filling::{existing, fill};
 use haypile_tests::harness::{Options, Server};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::power::log_dir;
-use haypile_tests::nodes::{eventually, take_writes};
+use haypile_tests::nodes::{admin_page, eventually, take_writes};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -62,6 +62,24 @@ fn a_primary_whose_log_has_lost_its_end_takes_nothing_from_the_other_copies() {
     log[end - 16_384..end].fill(0);
     fs::write(newest, log).unwrap();
     cluster.nodes.iter_mut().for_each(Server::restart);
+    assert_nothing_is_lost(&mut cluster);
+}
+
+/// As after a crash in the middle of a flush. Its records may not come again, if no other copy has them.
+#[test]
+fn a_shard_is_copied_if_its_files_have_a_part_of_records_that_its_log_has_lost() {
+    let mut cluster = safest_cluster();
+    fill(&mut cluster.nodes[1].client(), "late", 0..KEYS, 20, &[]);
+    let shard = cluster.nodes[0].data_dir().join("shard-000");
+    for (needed_lsn, is_lost) in [(1_u64, false), (1_000_000, true)] {
+        cluster.nodes[0].kill9();
+        let text = [&[8][..], &needed_lsn.to_be_bytes()].concat();
+        fs::write(shard.join("db/NEEDED"), [&text[..], &crc32fast::hash(&text).to_be_bytes()].concat())
+            .unwrap();
+        cluster.nodes[0].restart();
+        assert_eq!(shard.join("set-aside-1").exists(), is_lost);
+    }
+    eventually("it has its copy", || admin_page(&cluster.nodes[0], "/readyz?cluster").contains(" 200 OK"));
     assert_nothing_is_lost(&mut cluster);
 }
 

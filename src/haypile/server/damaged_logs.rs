@@ -40,9 +40,14 @@ impl ShardLog {
 
     /// Reads it as a start does.
     pub fn read(&self) -> Result<(), LogError> {
+        self.end().map(drop)
+    }
+
+    /// The first LSN behind it.
+    pub fn end(&self) -> Result<Lsn, LogError> {
         let (after, persisted) = (Lsn(self.head.complete_lsn), Lsn(self.head.persisted_lsn));
         let resume = Resume { after, persisted, skips_ends: false };
-        read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor).map(drop)
+        read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor).map(|found| found.end)
     }
 
     /// Replaces it by a log with the records that stay. Returns where the damaged one is kept.

@@ -1,5 +1,6 @@
-//! Shards that cannot be opened, because a file is missing or their MANIFEST is damaged. A node sets such a shard aside
-//! if the nodes with its other copies are running, and gets it from them, as after `haypile forget-disk`.
+//! Shards that cannot be opened, because a file is missing or their MANIFEST is damaged, and those whose files have a part of
+//! records that their log has lost. A node sets such a shard aside if the nodes with its other copies are running, and gets it
+//! from them, as after `haypile forget-disk`.
 //!
 //! They must run, since the same may have befallen all of them. Each would then begin empty.
 
@@ -21,6 +22,7 @@ use haypile_control::replica::incomplete;
 use haypile_engine::routing::files;
 use haypile_io::tls::rules::TlsRules;
 use haypile_storage::binlog::LogError;
+use haypile_storage::store::{may_need_log, needed_lsn};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
@@ -97,24 +99,77 @@ pub(super) fn replace(
         },
     };
     let damaged: Vec<_> = data.placement.shards().filter_map(|shard| Some((shard, damage(shard)?))).collect();
-    let Some((_, first)) = damaged.first() else { return Ok(false) };
-    let slots: SlotSet = damaged.iter().flat_map(|(shard, _)| data.placement.slots_of(*shard)).collect();
-    // In a cluster, the map says where the copies are.
-    let roles = if config.cluster.is_empty() { files::read(&files::path(&data.path))? } else { None };
-    tracing::warn!(damage = first, "a shard cannot be opened: looking for its other copies");
-    // The recovery will wait for the slots of a disk that was given up, too.
-    let lost = replica_list::read(&data.path).lost.into_iter().filter(|_| roles.is_some());
-    let needed = lost.flat_map(|shard| data.placement.slots_of(shard)).chain(slots.clone()).collect();
-    find_copies((config, purpose), data, roles.as_ref(), &needed).map_err(|why| Fault::new(first, why))?;
-    if let Some(roles) = &roles {
-        let noted = slot_copies::note_incomplete(data, roles, &slots);
-        noted.map_err(|why| Fault::new("setting a shard aside", why))?;
+    if damaged.is_empty() {
+        return Ok(false);
     }
-    for (shard, damage) in &damaged {
-        let kept = set_aside(config, data, *shard).map_err(|why| Fault::new("setting a shard aside", why))?;
-        tracing::error!(damage, kept = %kept.display(), "a shard is set aside, and copied from other nodes. Delete its files afterwards");
+    let damaged = Damaged::new(config, data, damaged)?;
+    damaged.find_copies((config, purpose), data)?;
+    damaged.set_aside(config, data).map(|()| true)
+}
+
+/// Must precede recovery. Without other copies such shards stay, since all but the keys of the lost records are right.
+pub(super) fn replace_torn((config, purpose): (&Config, Purpose), data: &DataDir) -> Result<(), Fault> {
+    let working = data.placement.shards().filter(|shard| !data.disks.has_failed(*shard));
+    let torn: Vec<_> = working.filter_map(|shard| Some((shard, lost_part(data, shard)?))).collect();
+    if torn.is_empty() {
+        return Ok(());
     }
-    Ok(true)
+    let torn = Damaged::new(config, data, torn)?;
+    if let Err(fault) = torn.find_copies((config, purpose), data) {
+        tracing::error!(%fault, "the keys of the lost records may have wrong elements and counts: write them anew");
+        return Ok(());
+    }
+    torn.set_aside(config, data)
+}
+
+/// Only the log completes a flush that a crash has interrupted.
+fn lost_part(data: &DataDir, shard: ShardId) -> Option<String> {
+    let home = Some(data.shard(shard.0).join("db")).filter(|home| may_need_log(home))?;
+    // The highest number means that it is not known.
+    let needed = needed_lsn(&home).ok().filter(|lsn| *lsn != u64::MAX)?;
+    let log = ShardLog::open(data, shard).ok().filter(|log| log.head.complete_lsn < needed)?;
+    let is_lost =
+        log.end().map_or_else(|error| matches!(error, LogError::Damage { .. }), |end| end.0 <= needed);
+    is_lost.then(|| format!("the files of shard {} have a part of records that its log has lost", shard.0))
+}
+
+/// At least one shard, each with what is wrong.
+struct Damaged {
+    shards: Vec<(ShardId, String)>,
+    slots: SlotSet,
+    /// In sharding mode without a cluster. In a cluster, the map says where the copies are.
+    roles: Option<Assignment>,
+}
+
+impl Damaged {
+    fn new(config: &Config, data: &DataDir, shards: Vec<(ShardId, String)>) -> Result<Damaged, Fault> {
+        let slots = shards.iter().flat_map(|(shard, _)| data.placement.slots_of(*shard)).collect();
+        let roles = if config.cluster.is_empty() { files::read(&files::path(&data.path))? } else { None };
+        Ok(Damaged { shards, slots, roles })
+    }
+
+    fn find_copies(&self, (config, purpose): (&Config, Purpose), data: &DataDir) -> Result<(), Fault> {
+        let ((_, first), roles) = (&self.shards[0], self.roles.as_ref());
+        tracing::warn!(damage = first, "a shard cannot be opened: looking for its other copies");
+        // The recovery will wait for the slots of a disk that was given up, too.
+        let lost = replica_list::read(&data.path).lost.into_iter().filter(|_| roles.is_some());
+        let needed =
+            lost.flat_map(|shard| data.placement.slots_of(shard)).chain(self.slots.clone()).collect();
+        find_copies((config, purpose), data, roles, &needed).map_err(|why| Fault::new(first, why))
+    }
+
+    fn set_aside(&self, config: &Config, data: &DataDir) -> Result<(), Fault> {
+        if let Some(roles) = &self.roles {
+            let noted = slot_copies::note_incomplete(data, roles, &self.slots);
+            noted.map_err(|why| Fault::new("setting a shard aside", why))?;
+        }
+        for (shard, damage) in &self.shards {
+            let kept =
+                set_aside(config, data, *shard).map_err(|why| Fault::new("setting a shard aside", why))?;
+            tracing::error!(damage, kept = %kept.display(), "a shard is set aside, and copied from other nodes. Delete its files afterwards");
+        }
+        Ok(())
+    }
 }
 
 /// Without any segment, nothing tells which LSNs the shard has used, so no new log can follow its files.

@@ -79,6 +79,7 @@ pub(super) fn open_shards(
     if lacks_current {
         replace_stores()?;
     }
+    damaged_stores::replace_torn((config, purpose), data)?;
     let recover = || recovery::recover_disks(&opening, &data.disks);
     let plans = recover().or_else(|fault| {
         let has_replaced = replace_stores()? | damaged_logs::replace(config, data)?;

@@ -96,6 +96,12 @@ impl MemtableFiles {
         self.files.iter().any(|(family, _)| Family::OF_ELEMENTS.contains(family))
     }
 
+    /// Internal: whether they take rows out of the time index.
+    #[doc(hidden)]
+    pub fn remove_expiries(&self) -> bool {
+        !self.frozen.due_done.is_empty()
+    }
+
     pub fn sizes(&self) -> &FlushSizes {
         &self.contents.sizes
     }

@@ -63,6 +63,8 @@ pub use cold_read::ColdRead;
 pub use copy::{Entry, EntryParts};
 pub use damage::heal::{EntryRange, RangeCopy, TimeIndexPass};
 pub use damage::lost::{Lost, LostRange};
+#[doc(hidden)]
+pub use damage::needed_log::may_need_log;
 pub use damage::needed_log::needed_lsn;
 pub use damage::repair::Repairs;
 pub use damage::suspects::{has_suspects, suspect_file};

@@ -415,7 +415,8 @@ impl Flusher {
                 if self.kept_for.is_none() && monotonic_ms >= self.next_check_ms =>
             {
                 sometimes!(FlushWithCopiedFiles, !flush.copied.is_empty());
-                let needs_log = files.have_elements() || flush.upto < flush.written;
+                let needs_log =
+                    files.have_elements() || files.remove_expiries() || flush.upto < flush.written;
                 let needed = needs_log.then(|| (Repairs::of(&shard.data.store), flush.written));
                 let job = shard.data.store.ingest_job(*files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
