@@ -37,6 +37,13 @@ impl Logs {
         self.note(&String::from_utf8_lossy(&bytes), node, event);
     }
 
+    /// A directory that goes back in time takes votes back, which no crash may do. The node's log must have been read.
+    pub fn forget_votes(&mut self, node: usize) {
+        self.agreed.retain(|subject, (_, first)| {
+            *first != node || !subject.starts_with("the vote of registry member")
+        });
+    }
+
     fn note(&mut self, text: &str, node: usize, event: usize) {
         if let Some(at) = text.find("panicked at ") {
             let lines: Vec<&str> = text[at..].lines().take(30).collect();

@@ -1,7 +1,7 @@
 //! Runs a case, in real time or in the simulator, and reports how it went.
 
 use crate::age;
-use crate::case::{Case, Event, Setup};
+use crate::case::{Case, Event, Fault, Setup};
 use crate::logs::{Logs, Reached};
 use crate::machines::{is_simulated, machine_of};
 use crate::model::Model;
@@ -108,6 +108,9 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
             world.play(together);
             if matches!(together[0], Event::Fault(_)) && !read_logs(&mut logs, world, report.events - 1) {
                 return;
+            }
+            if let Event::Fault(Fault::GoBack(node)) = together[0] {
+                logs.forget_votes(node);
             }
         }
         world.end();
