@@ -379,13 +379,13 @@ fn large_commands_keep_their_place_and_their_errors() {
 /// A command that needs a whole table waits for a long one; a client that uses other keys waits for neither.
 #[test]
 fn who_uses_other_keys_waits_for_no_long_command() {
-    const MEMBERS: usize = 200_000;
+    const MEMBERS: usize = 800_000;
     let server = Server::start(Options::shards(2));
     let (mut long, mut wide, mut short) = (client(&server), client(&server), client(&server));
-    for part in 0..4 {
-        let members = (0..MEMBERS / 4).map(|at| format!("{part}:{at}").into_bytes());
+    for part in 0..16 {
+        let members = (0..MEMBERS / 16).map(|at| format!("{part}:{at}").into_bytes());
         let command: Vec<_> = args!["SADD", "members"].into_iter().chain(members).collect();
-        assert_eq!(short.must(&command), Value::Int(MEMBERS as i64 / 4));
+        assert_eq!(short.must(&command), Value::Int(MEMBERS as i64 / 16));
     }
     assert_eq!(short.ask("RPUSH list 2 1"), Value::Int(2));
     for other in ["a", "b", "c", "d"] {
