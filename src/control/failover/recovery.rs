@@ -18,6 +18,7 @@ use crate::common::cores::Cores;
 use crate::primary::replica_list::Left;
 use crate::primary::replicas::Replicas;
 use crate::replica::discard::Discard;
+use crate::replica::link::HAS_FEWER;
 use crate::replica::links::{Link, LinkTo, Links};
 use haypile_base::invariant;
 use haypile_base::slot::ShardId;
@@ -239,6 +240,9 @@ impl Recovery<'_> {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
         while !self.ahead(theirs).await.is_empty() {
             sleep(POLL_EVERY).await;
+            if let Some(why) = link.facts().last_error.filter(|why| why == HAS_FEWER) {
+                return Err(why);
+            }
             // A copy shows in the logs only at its end. The link has its own timeout.
             let is_copying = link.facts().link == LinkState::Sync;
             if std::mem::replace(&mut offset, self.cores.offset()) != offset || is_copying {

@@ -43,6 +43,9 @@ mod partition;
 mod requests;
 mod side_messages;
 
+/// Why the link of a primary that recovers records has refused a copy.
+pub(crate) const HAS_FEWER: &str = "it has fewer records than this node by now";
+
 /// The result of a task of this link.
 enum TaskResult {
     Connected(Box<Attempt>),
@@ -368,7 +371,7 @@ impl PrimaryLink {
                 {
                     self.lost("another node has the address of the primary");
                 }
-                Message::CopyBegin { .. } => match self.begin_full_sync().await {
+                Message::CopyBegin { ref slots, .. } => match self.begin_copy(slots).await {
                     Ok(()) => self.handle(Event::Received(message)),
                     Err(why) => self.lost(&why),
                 },

@@ -7,7 +7,7 @@
 //!
 //! From the first slot that is replaced to the end of the full sync, the slots that the primary sends are incomplete.
 
-use super::{Awaits, PrimaryLink, TaskResult};
+use super::{Awaits, HAS_FEWER, PrimaryLink, TaskResult};
 use crate::common::blocking::blocking;
 use crate::common::latches;
 use crate::primary::audit;
@@ -20,7 +20,9 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
 use haypile_base::sometimes;
 use haypile_engine::scheduler::incomplete::Incomplete;
+use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_replication::protocol::history::Diverged;
+use haypile_replication::protocol::position::Positions;
 use haypile_replication::protocol::replica::{Action, Event};
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
@@ -136,6 +138,18 @@ impl PrimaryLink {
         incomplete != Incomplete::Nothing
             && !self.cores.published.is_loading()
             && incomplete.concerns(self.offered_slots().as_deref())
+    }
+
+    /// A primary recovers only from a replica that is ahead. But the link reconnects, and by then that replica may have
+    /// discarded or lost its data.
+    pub(super) async fn begin_copy(&mut self, slots: &[SlotPosition]) -> Result<(), String> {
+        if self.cores.published.is_loading() {
+            let here: Positions = self.cores.positions().await.into_iter().collect();
+            if slots.iter().any(|at| at.index < here.get((at.table, at.slot)).index) {
+                return Err(HAS_FEWER.into());
+            }
+        }
+        self.begin_full_sync().await
     }
 
     /// Must precede anything that replaces or empties slots.
