@@ -59,9 +59,14 @@ pub fn is_copied(line: &str) -> bool {
     words.split(' ').any(|word| word.starts_with(&format!("{TABLE}:")))
 }
 
-/// `copied`: the event during which that was first logged, and the line.
-pub fn check_copies(case: &Case, copied: Option<(usize, String)>) -> Option<String> {
-    let (event, line) = copied.filter(|_| case.has("aged"))?;
+/// `copied`: the event during which that was first logged, and the line. `set_aside`: as in `Logs`.
+pub fn check_copies(
+    case: &Case,
+    copied: Option<(usize, String)>,
+    set_aside: Option<usize>,
+) -> Option<String> {
+    let (event, line) =
+        copied.filter(|(event, _)| case.has("aged") && set_aside.is_none_or(|at| *event < at))?;
     let loses_files = |event: &Event| {
         ["wipe", "damage", "power-cut", "error", "fill"].iter().any(|word| event.to_string().contains(word))
     };
@@ -74,7 +79,11 @@ fn only_a_copy_of_the_quiet_table_without_a_loss_before_it_is_needless() {
     assert!(is_copied("now INFO copied: 0-3 1:2,5") && !is_copied("now INFO copied: 0-3 11:1"));
     let case: Case = "setup cluster aged\nnode 1 1\nkill 0\nwipe 1".parse().unwrap();
     assert_eq!(
-        [0, 1].map(|event| check_copies(&case, Some((event, String::new()))).is_some()),
+        [0, 1].map(|event| check_copies(&case, Some((event, String::new())), None).is_some()),
         [true, false]
+    );
+    assert_eq!(
+        [0, 1].map(|at| check_copies(&case, Some((0, String::new())), Some(at)).is_some()),
+        [false, true]
     );
 }

@@ -20,6 +20,8 @@ pub struct Logs {
     pub comparisons: usize,
     /// For `age::check_copies`.
     pub copied: Option<(usize, String)>,
+    /// The event during which a node has first given up the files of a shard.
+    pub set_aside: Option<usize>,
     /// By node.
     bytes_read: BTreeMap<usize, u64>,
     /// By the subject of `agreed!`: its value, and the node that has logged it first.
@@ -53,6 +55,9 @@ impl Logs {
             self.acknowledged.note(line, node, event);
             if age::is_copied(line) {
                 self.copied.get_or_insert((event, line.into()));
+            }
+            if line.contains("a shard is set aside") {
+                self.set_aside.get_or_insert(event);
             }
             match line.split_once(" agreed: ").and_then(|(_, rest)| rest.split_once(" = ")) {
                 Some((subject, value)) => self.compare(subject, value, node),
