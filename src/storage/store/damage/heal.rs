@@ -94,16 +94,31 @@ fn lacks(view: &View<'_>, generation: Generation, entry: &EntryParts<'_>) -> Res
     if matches!(found, Err(StoreError::Lost)) { Ok(true) } else { found.map(|()| false) }
 }
 
-/// The lost rows of a range that the memtables have, and that may keep elements. If these counted as absent from the files,
-/// compaction would remove the elements.
-fn unflushed_rows(reader: &Reader, generation: Generation, range: &EntryRange) -> Vec<LostRange> {
+/// The lost entries of a range that the memtables have. If these counted as absent from the files, compaction would remove
+/// the elements of such a row, and recovery would skip a patch without anybody missing its value.
+fn unflushed(reader: &Reader, generation: Generation, range: &EntryRange) -> Vec<LostRange> {
+    let one = |family, key: &[u8]| LostRange { family, from: key.to_vec(), to: behind(key) };
+    let files = reader.view();
+    if range.element {
+        let (from, to) = range.bounds(generation);
+        let elements = reader.memtables.iter().flat_map(|memtable| memtable.elements_of(generation, None));
+        return elements
+            .filter(|(.., element)| element.value().is_some())
+            .map(|(name, version, element)| ElementKey::new(generation, name, version, element.sub()))
+            .filter(|key| {
+                (&from[..]..&to[..]).contains(&&key.0[..])
+                    && matches!(files.element(key), Err(StoreError::Lost))
+            })
+            .flat_map(|key| Family::OF_ELEMENTS.map(|family| one(family, &key.0)))
+            .filter(|kept| files.lost().has(kept.family, &kept.from))
+            .collect();
+    }
     let (from, to) =
         (Bound::Included(&range.from[..]), range.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let rows = reader.memtables.iter().flat_map(|memtable| memtable.rows(generation, from, to, false));
-    rows.filter(|(name, row)| is_marker(name) || row.as_ref().is_some_and(|row| row.version().is_some()))
-        .filter(|(name, _)| matches!(reader.view().row(generation, name), Err(StoreError::Lost)))
-        .map(|(name, _)| row_key(generation, name))
-        .map(|key| LostRange { family: Family::Row, from: key.to_vec(), to: behind(&key) })
+    rows.filter(|(name, row)| is_marker(name) || row.is_some())
+        .filter(|(name, _)| matches!(files.row(generation, name), Err(StoreError::Lost)))
+        .map(|(name, _)| one(Family::Row, &row_key(generation, name)))
         .collect()
 }
 
@@ -118,7 +133,7 @@ pub struct TimeIndexPass {
 impl Repairs {
     /// Adds what is lost of these copies. Each must be of a moment between those of the two readers, and nothing may have
     /// been ingested since the first. What the memtables of either reader lack has then not changed since the last flush.
-    /// The log must be durable up to the second. A few rows may stay lost until a flush: see `unflushed_rows`.
+    /// The log must be durable up to the second. A few entries may stay lost until a flush: see `unflushed`.
     pub fn heal(&self, copies: &[(Generation, RangeCopy)], readers: [&Reader; 2]) -> Result<(), StoreError> {
         let (mut lost, mut missing) = (self.lost(), Family::ALL.map(|_| BTreeMap::new()));
         for (generation, RangeCopy { range, entries }) in copies {
@@ -143,8 +158,8 @@ impl Repairs {
                 lost = lost.without(&LostRange { family: *family, from: from.clone(), to: to.clone() });
             }
         }
-        let rows = copies.iter().filter(|(_, copy)| !copy.range.element);
-        let kept = rows.flat_map(|(generation, copy)| unflushed_rows(readers[1], *generation, &copy.range));
+        let kept =
+            copies.iter().flat_map(|(generation, copy)| unflushed(readers[1], *generation, &copy.range));
         let lost = lost.ranges().cloned().chain(kept).collect();
         Family::ALL
             .into_iter()

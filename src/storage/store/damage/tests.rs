@@ -98,6 +98,16 @@ fn compare(test: &TestStore, good: &TestStore) -> usize {
     lost
 }
 
+/// What only the memtable has stays lost.
+fn heal_once(test: &TestStore, good: &TestStore) {
+    for of in GENERATIONS {
+        for range in test.store.lost().of(of).map(|range| range.entries()) {
+            let copy = good.reader().with_snapshot(|view| RangeCopy::read(view, of, &range, usize::MAX));
+            Repairs::of(&test.store).heal(&[(of, copy.unwrap())], [&test.reader(), &test.reader()]).unwrap();
+        }
+    }
+}
+
 fn heal(test: &TestStore, good: &TestStore) {
     let files = Repairs::of(&test.store);
     for of in GENERATIONS {
@@ -219,10 +229,33 @@ fn healing_leaves_alone_what_has_changed_since_the_damage() {
     };
     assert!(compare(&test, &good) > 10);
     change(&mut test);
-    heal(&test, &good);
+    heal_once(&test, &good);
     change(&mut good);
     [&mut test, &mut good].into_iter().for_each(|store| store.flush(4));
+    heal(&test, &good);
     assert_eq!(compare(&test, &good), 0);
+}
+
+/// Their records may be patches, which recovery cannot apply.
+#[test]
+fn what_only_the_memtable_has_is_not_taken_for_absent_after_a_crash() {
+    for family in [Family::Row, Family::Element] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut test, good) = (filled(&dir.path().join("db"), 0), filled(&dir.path().join("good"), 0));
+        compact_range(&test.store, family, None);
+        let (number, (path, len)) = files_of(&test).pop().unwrap();
+        flip(&path, len / 2);
+        test.store = Repairs::of(&test.store).repair(vec![number]).unwrap();
+        let lost = compare(&test, &good);
+        assert!(lost > 10);
+        for (of, name, element) in (0..KEYS).map(place) {
+            test.element(&element, b"patched");
+            test.put(of, &name, Row::string(b"patched".to_vec()));
+        }
+        heal_once(&test, &good);
+        test.memtable = Default::default();
+        assert_eq!(compare(&test, &good), lost, "{family:?}");
+    }
 }
 
 /// A replica stores a row without reading the one before.
