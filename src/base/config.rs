@@ -32,9 +32,10 @@ pub use inert::InertValues;
 pub use machine::{group_memory_bytes, machine_bytes, memory_bytes, read_groups};
 pub use param::{Change, Group, PARAMS, Param};
 pub use value::{
-    BindAddress, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads, DumpPrefix,
-    EvictionPolicy, FileMode, Fsync, HashName, InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel,
-    OutputLimit, OutputLimits, Password, Rebalance, SortedSetPages, UserLines, bytes as parse_bytes,
+    BindAddress, BinlogPatches, ChannelRights, ClientCertificates, Consistency, CpuList, DirectReads,
+    DumpPrefix, EvictionPolicy, FileMode, Fsync, HashName, InstanceMode, IoBackend, Kind, Layout, LogFormat,
+    LogLevel, OutputLimit, OutputLimits, Password, Rebalance, SortedSetPages, UserLines,
+    bytes as parse_bytes,
 };
 
 use crate::keyevent::Classes;
@@ -121,6 +122,9 @@ pub struct Config {
     pub cold_threads: u16,
     pub direct_reads: DirectReads,
     pub sorted_set_pages: SortedSetPages,
+    /// Internal.
+    #[doc(hidden)]
+    pub binlog_patches: BinlogPatches,
     /// Bytes. Once loaded: never 0.
     pub memory_budget: u64,
     pub data_dir: PathBuf,

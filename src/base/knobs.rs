@@ -72,6 +72,7 @@ named! {
     Preempt ("preempt", 2..=50),
     SegmentNow ("segment-now", 2..=50),
     UnpreparedBytes ("unprepared-bytes", 1..=20_000),
+    PatchSmallValue ("patch-small-value", 1..=3),
 }
 
 named! {
@@ -128,6 +129,7 @@ named! {
     FullSyncNotYetDurable "full-sync-not-yet-durable",
     ArchivePieceUnderWay "archive-piece-under-way",
     ExpiredKeysFound "expired-keys-found",
+    PatchAwaitsBase "patch-awaits-base",
 }
 
 const OFF: u64 = u64::MAX;

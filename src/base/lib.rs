@@ -73,6 +73,9 @@ pub mod meter;
 pub mod metrics;
 pub mod node_id;
 pub mod paging;
+/// Internal.
+#[doc(hidden)]
+pub mod patching;
 pub mod resp;
 pub mod slot;
 pub mod term;

@@ -12,6 +12,8 @@ pub mod hot_keys;
 #[doc(hidden)]
 pub mod large_values;
 pub mod pacing;
+#[doc(hidden)]
+pub mod patches;
 
 use std::time::Duration;
 

@@ -225,7 +225,7 @@
 //!    records still have the effects, which `read_bodies` reads in a second pass.
 //! 2. Each core calls `replay` for its shards. `binlog::open` cuts a torn tail and refuses a damaged log. Records that
 //!    the files do not have are made visible by the same code as in a turn. Records contain results, not commands, so
-//!    replaying one twice is harmless.
+//!    replaying one twice is harmless. That holds for patches too (`shard/patches.rs`).
 //!
 //! The cores serve clients only when all shards are recovered.
 //!

@@ -36,7 +36,8 @@
 //! 5. **Apply.** The replica splits the record into one batch for each of its own shards
 //!    (`protocol/split.rs`). Each shard logs its batch with the primary's positions and makes it visible.
 //!    Then the replica acknowledges the record. Batches that belong together are enclosed in a transaction of
-//!    the replica, which its own replicas are sent in pieces.
+//!    the replica, which its own replicas are sent in pieces. If a shard lacks the base of a patch, the slot
+//!    is copied.
 //! 6. **Count.** The primary also sends *marks*, which say how far all its logs reached at one moment. For
 //!    clients that wait for replicas, a record counts only once the replica has the records of all shards up
 //!    to a mark that covers it. The reason is that a sentinel compares replicas by their marks

@@ -31,6 +31,7 @@
 //! | generation | the same for a whole slot: the key prefix of its data. Emptying a slot gives it a new generation |
 //! | time index | the column family that lists keys by their expiry time |
 //! | effect | one change of one key, independent of the command that made it: "the row is now this" |
+//! | patch | an effect in the log whose value is described by what it shares with the value before, its *base* |
 //! | record, frame | the effects of one command in one shard's log; its encoding, with a checksum. A large record has several frames |
 //! | stable | durable, and not dependent on anything that another shard's log could still lose |
 //!

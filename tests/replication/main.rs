@@ -5,6 +5,7 @@ mod failover;
 mod forward;
 mod lag;
 mod lost_records;
+mod patches;
 mod replica_transactions;
 mod replication;
 mod replication_chaos;

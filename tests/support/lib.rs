@@ -19,6 +19,7 @@ pub mod preload;
 pub mod redis_data;
 pub mod scripts;
 pub mod simulator;
+pub mod small_changes;
 
 pub use left_out::left_out;
 

@@ -3,7 +3,7 @@
 
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary, pretended, signal};
 use haypile_tests::nodes::{contents, eventually, info, info_text, metrics};
-use haypile_tests::{args, nodes};
+use haypile_tests::{args, nodes, small_changes};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
@@ -648,6 +648,54 @@ fn a_node_that_is_promoted_goes_on_where_the_old_one_was() {
     second.client().must(&args!["SET", "k5", "of the second"]);
     let replay = assert_replays(&capture, &second);
     assert_eq!(replay.repeated, 0);
+}
+
+#[test]
+fn a_capture_prints_whole_values_for_patches_and_ends_them() {
+    let mut server = Server::start(Options::shards(2));
+    small_changes::make_all(&mut server.client());
+    small_changes::change_all(&mut server.client(), 10..13);
+    server.terminate();
+    let stored = Command::new(haypile_binary()).arg("binlog").arg(server.data_dir()).output().unwrap();
+    let stored = String::from_utf8_lossy(&stored.stdout);
+    assert!(stored.contains("put_element") && !stored.contains("\"op\":\"patch"));
+    server.restart();
+    for (arguments, rounds) in [(&[][..], 13..15), (&["--snapshot"], 15..17)] {
+        let mut capture = Capture::started(&server, arguments);
+        assert_replays(&capture, &server);
+        capture.terminate();
+        small_changes::change_all(&mut server.client(), rounds);
+        capture.start();
+        assert_replays(&capture, &server);
+    }
+    assert_eq!(info(&server, "binlog_patches"), "0");
+}
+
+#[test]
+fn a_capture_says_when_it_has_not_seen_the_base_of_a_patch() {
+    let server = Server::start(Options::shards(1).with(&["--binlog-patches", "yes"]));
+    small_changes::make_all(&mut server.client());
+    let mut capture = Capture::started(&server, &[]);
+    capture.await_all(&server);
+    capture.terminate();
+    let patch = |key| {
+        eventually("a patch is logged", || {
+            let before = server.client().info("log_bytes");
+            small_changes::change(&mut server.client(), key, 10);
+            server.client().info("log_bytes") - before < 1_000
+        });
+    };
+    // Pages are never printed.
+    patch("zset-pages");
+    capture.start();
+    assert_replays(&capture, &server);
+    capture.terminate();
+    patch("append");
+    assert_eq!(capture.run_to_end(), 3);
+    assert!(capture.said().contains("only a patch"), "{}", capture.said());
+    capture.arguments.push("--snapshot".into());
+    capture.start();
+    assert_replays(&capture, &server);
 }
 
 #[test]

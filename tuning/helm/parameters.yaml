@@ -53,6 +53,7 @@ memory_budget: {kind: bytes, min: "0", max: "9223372036854775807"}
 direct_reads: {kind: choice, words: ["auto", "yes", "no"]}
 data_dir: {kind: text}
 sorted_set_pages: {kind: choice, words: ["auto", "yes", "no"]}
+binlog_patches: {kind: choice, words: ["auto", "yes", "no"]}
 data_dirs: {kind: text}
 disk_timeout_s: {kind: integer, min: "0", max: "86400"}
 shards: {kind: integer, min: "0", max: "4096"}

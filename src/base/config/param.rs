@@ -3,8 +3,8 @@
 
 use super::Config;
 use super::value::{
-    ChannelRights, ClientCertificates, Consistency, DirectReads, EvictionPolicy, Fsync, HashName,
-    InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel, Rebalance, SortedSetPages, Value,
+    BinlogPatches, ChannelRights, ClientCertificates, Consistency, DirectReads, EvictionPolicy, Fsync,
+    HashName, InstanceMode, IoBackend, Kind, Layout, LogFormat, LogLevel, Rebalance, SortedSetPages, Value,
 };
 use crate::keyevent::Classes;
 use crate::limits;
@@ -287,6 +287,9 @@ pub static PARAMS: &[Param] = &[
     row!(Storage, sorted_set_pages, "sorted-set-pages", [], Live, Kind::Choice(SortedSetPages::WORDS),
         "Store sorted sets of up to 1,024 members in pages, which take less space and are faster to read. \
          Earlier builds cannot read them, so auto does so only on a node that has never had to do with one."),
+    row!(Storage, binlog_patches, "binlog-patches", [], Live, Kind::Choice(BinlogPatches::WORDS),
+        "Log and replicate a small change of a large value as a patch, instead of the whole value. With auto, only a \
+         node does so that this build has created, and that has had no change capture and no replica of an earlier build."),
     row!(Storage, data_dirs, "data-dirs", [], Live, Kind::Text,
         "One directory for each disk, separated by spaces. The data is spread over them by their size. A new \
          one is filled and one that is left out is emptied, while clients work. Empty keeps the disks as they \
@@ -561,6 +564,7 @@ static DEFAULTS: LazyLock<Config> = LazyLock::new(|| Config {
     cold_threads: 16,
     direct_reads: DirectReads::Auto,
     sorted_set_pages: SortedSetPages::Auto,
+    binlog_patches: BinlogPatches::Auto,
     maxmemory_clients: super::ClientMemory::Percent(20),
     memory_budget: 0,
     data_dir: "./haypile-data".into(),

@@ -268,6 +268,12 @@ choice! {
 }
 
 choice! {
+    /// Internal: whether the logs get patches. See `patching.rs`.
+    #[doc(hidden)]
+    BinlogPatches { Auto = "auto", Yes = "yes", No = "no" }
+}
+
+choice! {
     /// Whether single keys are read with direct I/O, bypassing the page cache.
     DirectReads {
         /// While the page cache is full and hardly ever has the requested block.

@@ -13,7 +13,7 @@ use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::binlog::{self, LogError, Lsn, Reader, RealDisk, Touch, Txn, segments};
 use haypile_storage::store::effects::{
-    BodyError, BodyReader, BodyWriter, Operation, Origin, SlotRange, SlotWide, origin,
+    BodyError, BodyReader, Operation, Origin, SlotRange, SlotWide, encode, origin,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -143,10 +143,11 @@ fn put_by_slot(record: &binlog::Record<'_>, slots: &TableSlots, out: &mut Vec<u8
     let mut by_slot: BTreeMap<SlotName, (Position, Vec<Operation>)> =
         touches.map(place).map(|(slot, at)| (slot, (at, Vec::new()))).collect();
     for operation in reader {
-        match operation? {
-            Operation::Effect(effect) => {
+        let operation = operation?;
+        match operation {
+            Operation::Effect(ref effect) | Operation::Patch(ref effect) => {
                 if let Some((_, operations)) = by_slot.get_mut(&(effect.table, effect.slot)) {
-                    operations.push(Operation::Effect(effect));
+                    operations.push(operation);
                 }
             }
             Operation::SlotWide(SlotWide::Flush { table, slots }) => {
@@ -169,15 +170,7 @@ fn put_by_slot(record: &binlog::Record<'_>, slots: &TableSlots, out: &mut Vec<u8
         }
     }
     for (slot, (at, operations)) in by_slot {
-        let mut body = Vec::new();
-        let mut writer = BodyWriter::new(&mut body, origin);
-        for operation in &operations {
-            match operation {
-                Operation::Effect(effect) => writer.effect(effect),
-                Operation::SlotWide(flush) => writer.slot_wide(flush),
-            }
-        }
-        put((slot, at), body.into());
+        put((slot, at), encode(origin, &operations).into());
     }
     Ok(())
 }

@@ -30,9 +30,14 @@ pub(crate) async fn end_automatic_paging(node: &NodeInfo, why: &'static str) {
         return;
     }
     tracing::warn!(why, "sorted sets get no new pages until sorted_set_pages is yes");
+    remove_file(node, paging::FILE).await;
+}
+
+/// Durably removes a file of the data directory.
+pub(super) async fn remove_file(node: &NodeInfo, file: &'static str) {
     let dir = node.data_dir.clone();
-    let remove = move || fs::remove_file(dir.join(paging::FILE)).and_then(|()| File::open(dir)?.sync_all());
+    let remove = move || fs::remove_file(dir.join(file)).and_then(|()| File::open(dir)?.sync_all());
     if let Err(error) = blocking(move || remove().map_err(|error| error.to_string())).await {
-        tracing::error!(error, file = paging::FILE, "remove this file before the next start");
+        tracing::error!(error, file, "remove this file before the next start");
     }
 }

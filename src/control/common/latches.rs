@@ -172,7 +172,9 @@ pub fn names_of<'b>(batches: impl IntoIterator<Item = &'b ShardBatch>) -> LatchT
                 // The elements of a large value follow each other.
                 Operation::Effect(Effect { table, name, .. })
                     if keys.last().is_some_and(|last| (last.0, &last.1[..]) == (table, &name[..])) => {}
-                Operation::Effect(effect) => keys.push((effect.table, effect.name.to_bytes())),
+                Operation::Effect(effect) | Operation::Patch(effect) => {
+                    keys.push((effect.table, effect.name.to_bytes()))
+                }
                 Operation::SlotWide(SlotWide::Flush { .. } | SlotWide::SwapTables { .. }) => {
                     return LatchTarget::Shard;
                 }

@@ -17,4 +17,5 @@ pub(crate) mod snapshot;
 pub(crate) mod split_records;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod whole_values;
 pub(crate) mod wire;

@@ -12,7 +12,7 @@ use haypile_engine::scheduler::incomplete::Incomplete;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_io::peer::{PeerNode, is_own_address};
 use haypile_replication::protocol::PROTOCOL;
-use haypile_replication::protocol::handshake::{CaptureMode, RECOVERS, Subscriber as Greeting};
+use haypile_replication::protocol::handshake::{CaptureMode, RECOVERS, Subscriber as Greeting, TEMPORARY};
 use haypile_replication::protocol::wire::{Identity, Message, SlotCounts, Subscribe};
 use std::io;
 use std::sync::Arc;
@@ -156,9 +156,15 @@ impl Asker {
     ) -> io::Result<(Vec<SlotPosition>, TableSlots)> {
         let greeting = Greeting::Capture(CaptureMode::PositionsOfAll).word();
         let protocol = PROTOCOL.to_string();
-        let words = ["HAYPILE-FOLLOW", protocol.as_str(), greeting.as_str(), "", RECOVERS];
-        // Older releases refuse option words, so the first attempt has none.
-        let mut greeted = node.ask(&words[..3]).await?;
+        let words = ["HAYPILE-FOLLOW", protocol.as_str(), greeting.as_str(), "", TEMPORARY, RECOVERS];
+        let mut greeted = node.ask(&words[..5]).await?;
+        // The first releases know no further words.
+        if greeted
+            .as_ref()
+            .is_err_and(|why| why.starts_with("ERR syntax") || why.starts_with("ERR wrong number"))
+        {
+            greeted = node.ask(&words[..3]).await?;
+        }
         if recovers && greeted.as_ref().is_err_and(|why| why.starts_with("LOADING")) {
             greeted = node.ask(&words).await?;
         }

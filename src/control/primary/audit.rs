@@ -10,7 +10,7 @@ use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_replication::protocol::primary::LogRecord;
 use haypile_replication::protocol::rewind_keys::Rewind;
 use haypile_storage::binlog::{Lsn, Touch};
-use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, origin};
+use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, has_patches, origin};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -31,8 +31,8 @@ pub fn is_primary_of(cores: &Cores, Touch { table, slot, .. }: &Touch) -> bool {
 /// Logs a checksum of the record's effects in each slot, for a sample of positions that is the same on all nodes.
 pub fn log_record(touches: &[Touch], body: &Bytes) {
     static SAMPLES: AtomicU64 = AtomicU64::new(0);
-    // A copy record has the position of another record.
-    if body.len() > BODY_MAX_BYTES || origin(body) == Some(Origin::COPY) {
+    // A copy record has the position of another record. Another node may have logged the result of a patch.
+    if body.len() > BODY_MAX_BYTES || has_patches(body) || origin(body) == Some(Origin::COPY) {
         return;
     }
     let is_sampled = |at: &&Touch| {

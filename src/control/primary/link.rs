@@ -42,6 +42,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
+mod patches;
 mod report;
 
 /// Takes over a connection on which HAYPILE-FOLLOW was received. `ip` is the host that is shown for the
@@ -61,6 +62,7 @@ pub fn attach(
         let is_earlier = matches!(peer, Subscriber::Node { .. }) && !extras.pages;
         let _earlier =
             if is_earlier { Some(EarlierReplica::connected(&context.cores.node).await) } else { None };
+        let _whole = patches::stop(&context, peer, extras).await;
         context.cores.repair_split_records().await;
         // While slots move between shards, the cores may not agree yet on where they lie.
         context.cores.placements.wait_until_settled().await;
@@ -69,6 +71,9 @@ pub fn attach(
         let facts =
             ReplicaStatus { ip: ip.clone(), port, acknowledged_ms: steady_ms(), ..ReplicaStatus::default() };
         let mut link = ReplicaLink::new(context.clone(), ticket, wire, (peer, extras), facts);
+        if !extras.patches {
+            link.machine.send_no_patches();
+        }
         let why = match link.run(answers).await {
             Ok(why) => why,
             Err(error) => error.to_string(),

@@ -3,6 +3,7 @@
 //! Each time they go into a new directory below `dropped` in the data directory, whose `FORMAT.md` describes
 //! the format. Every function here may block.
 
+use super::patched_values::{PatchedValues, Snapshots};
 use crate::common::log_reader::walk;
 use bytes::Bytes;
 use haypile_base::invariant;
@@ -125,8 +126,19 @@ impl Dropped {
     pub fn save(
         &self,
         primary: &str,
-        mut tails: DroppedTails,
+        tails: DroppedTails,
         logs: &[Log],
+        now_ms: u64,
+    ) -> Result<SavedTails, String> {
+        self.save_with(primary, tails, (logs, &Snapshots::new()), now_ms)
+    }
+
+    /// As `save`, also for records with patches.
+    pub(super) fn save_with(
+        &self,
+        primary: &str,
+        mut tails: DroppedTails,
+        logs: (&[Log], &Snapshots),
         now_ms: u64,
     ) -> Result<SavedTails, String> {
         let _turn = locked(&self.turn);
@@ -271,7 +283,7 @@ fn write_records(
     path: &Path,
     tails: &mut DroppedTails,
     keys: &mut ChangedKeys,
-    logs: &[Log],
+    (logs, snapshots): (&[Log], &Snapshots),
 ) -> Result<(u64, bool), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     let mut out = BufWriter::new(File::create(path).map_err(failed)?);
@@ -280,6 +292,11 @@ fn write_records(
     let mut write = |encoder: &mut Encoder| -> Result<(), String> {
         encoder.take().iter().try_for_each(|piece| out.write_all(piece)).map_err(failed)
     };
+    let mut save = |record: Record| {
+        encoder.push(&Message::Record(record));
+        if encoder.len() < REPLICA_READ_BYTES { Ok(()) } else { write(&mut encoder) }
+    };
+    let mut patched = PatchedValues::default();
     for log in logs {
         walk(&log.dir, log.end, |record| {
             let Some(record) = record else {
@@ -296,7 +313,7 @@ fn write_records(
             has_changes |= outline(record.body).ok() != Some(Outline::default());
             let body = Bytes::copy_from_slice(record.body);
             keys.note(&touches, &body);
-            encoder.push(&Message::Record(Record {
+            let record = Record {
                 stream: log.shard,
                 lsn: record.lsn,
                 parts: SmallVec::new(),
@@ -304,10 +321,13 @@ fn write_records(
                 exact: touches.len() == record.touches.len() && !is_commit_record,
                 touches,
                 body,
-            }));
-            if encoder.len() < REPLICA_READ_BYTES { Ok(()) } else { write(&mut encoder) }
+            };
+            patched.note(&record)?;
+            save(record)?;
+            if patched.is_full() { patched.drain(snapshots, &mut save) } else { Ok(()) }
         })?;
     }
+    patched.drain(snapshots, &mut save)?;
     write(&mut encoder)?;
     let file = out.into_inner().map_err(|error| failed(error.into_error()))?;
     file.sync_all().map_err(failed)?;

@@ -519,6 +519,12 @@ impl PrimaryLink {
             Replicated::Copied => self.handle(Event::Copied { shard }),
             Replicated::Adopted { own } => self.handle(Event::Adopted { shard, own: Lsn(own) }),
             Replicated::Refused(why) => self.refused(shard, why),
+            Replicated::LacksBase(table, slot) => {
+                self.handle(Event::NotRewound {
+                    slot: (table, slot),
+                    why: "a value that a patch changes is not here".into(),
+                });
+            }
             Replicated::Lent(snapshot) => self.rewind(shard, *snapshot),
             _ => unreachable!("this link asks for no such thing"),
         }

@@ -9,6 +9,7 @@ pub mod dropped;
 pub mod incomplete;
 pub(crate) mod link;
 pub(crate) mod links;
+mod patched_values;
 pub(crate) mod primaries;
 pub(crate) mod rewind;
 pub mod saved_offset;

@@ -315,6 +315,9 @@ impl<'m> ToShard<'m> {
             Replicated::Copied | Replicated::Adopted { .. } => {}
             Replicated::Appended { lsn, .. } => self.has = self.has.max(Lsn(lsn)),
             Replicated::Refused(why) => return Err(format!("shard {} refuses the data: {why}", self.to.0)),
+            Replicated::LacksBase(..) => {
+                return Err(format!("shard {} has lost a value that it was sent", self.to.0));
+            }
             _ => unreachable!("the new shard is asked for nothing else by this route"),
         }
         self.check();

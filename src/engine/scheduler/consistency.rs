@@ -107,7 +107,7 @@ pub(super) fn is_async_work<'w>(
     context: &Context,
 ) -> bool {
     let tables = works.flat_map(|work| &work.operations).flat_map(|operation| match operation {
-        Operation::Effect(effect) => [effect.table; 2],
+        Operation::Effect(effect) | Operation::Patch(effect) => [effect.table; 2],
         Operation::SlotWide(wide) => tables_of(wide),
     });
     are_async(tables, shard, context)

@@ -78,6 +78,9 @@ pub enum MaintenanceEvent {
     Due(Result<Vec<DueKey>, StoreError>),
     /// Whether a large record of this node's primary can be decoded.
     PrimaryRead(Result<(), BodyError>),
+    /// Internal: values that the patches of this node's primary change, with their hashes.
+    #[doc(hidden)]
+    BasesRead(Result<Vec<(u64, bytes::Bytes)>, StoreError>),
     SpaceGivenBack(Result<Compacted, StoreError>),
     Measured(Result<Box<Measured>, StoreError>),
     /// Candidates for eviction.

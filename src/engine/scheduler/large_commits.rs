@@ -461,6 +461,7 @@ fn show_piece(
         let operation = operation.expect("the body has been read, or was made here");
         match &operation {
             Operation::Effect(effect) => bytes += size_bytes(effect),
+            Operation::Patch(_) => unreachable!("a record with patches is applied at once"),
             Operation::SlotWide(wide) => at_once |= matches!(wide, SlotWide::SwapTables { .. }),
         }
         show(data, &operation);

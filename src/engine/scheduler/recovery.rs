@@ -25,7 +25,7 @@ use crate::shard::slot_table::{SlotTable, Terms};
 use crate::shard::stable::{StableLsn, StableLsns};
 use crate::shard::state::Shard;
 use bytes::Bytes;
-use files::{ReplayError, data_from_files, find_garbage, write_replayed};
+use files::{ReplayError, data_from_files, find_garbage, resolve_patches, write_replayed};
 use haypile_base::clock::Clock;
 use haypile_base::config::{Config, Fsync};
 use haypile_base::error::Fault;
@@ -416,7 +416,7 @@ pub fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
         touches.binary_search_by_key(&(of, slot), |touch| (touch.table, touch.slot)).is_ok()
     };
     match operation {
-        Operation::Effect(effect) => has(effect.table, effect.slot),
+        Operation::Effect(effect) | Operation::Patch(effect) => has(effect.table, effect.slot),
         Operation::SlotWide(SlotWide::Flush { table, slots }) => {
             let hit = |touch: &Touch| slots.iter().any(|range| range.holds(touch.slot));
             touches.iter().any(|touch| touch.table == *table && hit(touch))
@@ -431,7 +431,7 @@ pub fn is_touched(touches: &[Touch], operation: &Operation) -> bool {
 fn lies_on(placement: &Placement, shard: ShardId, operation: &Operation) -> bool {
     let lies = |slot: Slot| slot.0 < placement.slots() && placement.shard_of(slot) == shard;
     match operation {
-        Operation::Effect(effect) => lies(effect.slot),
+        Operation::Effect(effect) | Operation::Patch(effect) => lies(effect.slot),
         // Each `SlotWide::Flush` names slots of one shard only.
         Operation::SlotWide(SlotWide::Flush { slots, .. }) => slots.iter().any(|range| lies(range.first)),
         Operation::SlotWide(SlotWide::SwapTables { .. }) => true,
@@ -559,9 +559,10 @@ fn replay_record(
             for operation in BodyReader::new(body)? {
                 match operation? {
                     Operation::Effect(effect) => pending.add(data, effect, (lsn, time_ms)),
-                    wide @ Operation::SlotWide(_) => {
+                    mut other => {
                         pending.show(data);
-                        data.show_operation(&wide, record.touches, lsn, time_ms);
+                        resolve_patches(data, std::slice::from_mut(&mut other))?;
+                        data.show_operation(&other, record.touches, lsn, time_ms);
                     }
                 }
             }

@@ -4,15 +4,17 @@
 //! Requests of the replication thread are handled in order, when the shard accepts writes. A record that does not
 //! continue its slot's history is refused. This module knows nothing of sockets or other nodes.
 
+mod bases;
 mod damaged_log;
 pub(super) mod failed;
 mod numbers;
+mod records;
 mod shares;
 mod space;
 
 use super::adoption::adopt;
 use super::context::Context;
-use super::jobs::{Background, JobResult, MaintenanceEvent};
+use super::jobs::{Background, MaintenanceEvent};
 use super::large_commits::LargeCommit;
 use super::local::LocalShard;
 use super::messages::{
@@ -23,20 +25,19 @@ use crate::shard::call::ClientId;
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::slot_table::{NONE, SlotState};
 use crate::shard::state::Shard;
-use haypile_base::invariant;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::REPLICA_TAKEN_PER_TURN_BYTES;
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, next_term};
-use haypile_storage::store::effects::{Adopted, BodyReader};
+use haypile_storage::store::effects::Adopted;
 use haypile_storage::store::{
     CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece, Row, SlotCounts,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
-use space::{may_append, may_begin_term, may_empty, may_take};
+use space::{may_append, may_begin_term, may_empty};
 use std::collections::VecDeque;
 
 /// The pending requests of the replication thread for one shard, and the slots that are being copied to it.
@@ -56,6 +57,7 @@ pub struct ShardReplication {
     snapshots_after_flush: Vec<(LinkId, Lsn)>,
     /// The last record of each stream that this turn has logged. One response covers all records before it.
     appended: Vec<Appended>,
+    pub(super) bases: bases::Bases,
 }
 
 /// Files that are deleted when this is dropped.
@@ -235,11 +237,52 @@ impl ShardReplication {
             }
         }
         self.answer_appended(local, context);
+        if self.queue.is_empty() && local.open_share.is_none() {
+            self.bases.forget();
+        }
         if local.shard.is_full() {
             self.drop_abandoned();
             moved |= self.answer_others(local, context);
         }
         moved
+    }
+
+    /// Handles the requests that can overtake: one that waits for disk space holds up only its own link. True if records
+    /// were logged.
+    fn answer_others(&mut self, local: &mut LocalShard, context: &mut Context) -> bool {
+        let (mut waiting, mut budget) = (SmallVec::<[u64; 4]>::new(), REPLICA_TAKEN_PER_TURN_BYTES);
+        let mut takes_records = !context.published.needed_though_full.get().is_empty();
+        for (from, what) in std::mem::take(&mut self.queue) {
+            // As in `next`, no records overtake a rewind.
+            takes_records &= !matches!(what, Replicate::Rewind(_));
+            let is_free = !self.refused.contains(&from.ticket) && !self.adopts(&from);
+            let may_pass = match what {
+                _ if waiting.contains(&from.ticket) => false,
+                Replicate::State | Replicate::Hidden | Replicate::BeginTerm => true,
+                // The requests below must not overtake a large record, which may be of a link that has ended.
+                _ if !local.large_commits.is_empty() => false,
+                // Abandoning a copy frees disk space.
+                Replicate::Abandon => true,
+                // Slots must be able to leave the node or change their roles even on a full disk.
+                Replicate::Adopt(_) | Replicate::Lend { .. } | Replicate::TakeOffice { .. } => is_free,
+                Replicate::Append(_) | Replicate::Prepare { .. } => is_free && takes_records,
+                _ => false,
+            };
+            let left = match what {
+                _ if !may_pass => Some(what),
+                Replicate::Append(batches) => self.append(from, batches, &mut budget, local, context),
+                Replicate::Prepare { bytes } => self.prepare(from, bytes, local, context),
+                _ => self.handle_request(from, what, local, context),
+            };
+            if let Some(left) = left {
+                if !waiting.contains(&from.ticket) {
+                    waiting.push(from.ticket);
+                }
+                self.queue.push_back((from, left));
+            }
+        }
+        self.answer_appended(local, context);
+        budget < REPLICA_TAKEN_PER_TURN_BYTES
     }
 
     /// While slots wait for a flush, copies must not pile up, since the flush may take long or the disk may be full.
@@ -351,59 +394,6 @@ impl ShardReplication {
         None
     }
 
-    /// Logs records and makes them visible while the turn's budget and the log allow. Returns those that are left.
-    fn append(
-        &mut self,
-        from: LinkId,
-        mut batches: VecDeque<ShardBatch>,
-        budget: &mut usize,
-        local: &mut LocalShard,
-        context: &mut Context,
-    ) -> Option<Replicate> {
-        let primary = ClientId { core: context.setting.core, conn: ClientId::PRIMARY };
-        while *budget > 0
-            && local.large_commits.is_empty()
-            && batches.front().is_some_and(|batch| may_take(&local.shard, batch, context))
-            && local.upkeep.pacer.admits(primary)
-            && let Some(batch) = batches.pop_front()
-        {
-            *budget = budget.saturating_sub(batch.body.len() + 1);
-            let continues = continues(&local.shard, &batch);
-            let log = |local: &mut LocalShard| self.log_batch(from, batch, false, local, context);
-            if let Err(why) = continues.and_then(|()| local.charging(primary, log)) {
-                self.answer_appended(local, context);
-                self.refuse(local.shard.id, from, why, context);
-                return None;
-            }
-        }
-        (!batches.is_empty()).then_some(Replicate::Append(batches))
-    }
-
-    /// Logs a record that replaces its slots' history and makes it visible. Gives it back if the shard takes no
-    /// writes.
-    fn rewind(
-        &mut self,
-        from: LinkId,
-        batch: ShardBatch,
-        budget: &mut usize,
-        local: &mut LocalShard,
-        context: &mut Context,
-    ) -> Option<Replicate> {
-        if !may_append(&local.shard) {
-            return Some(Replicate::Rewind(batch));
-        }
-        *budget = budget.saturating_sub(batch.body.len() + 1);
-        invariant!(local.shard.data.has_flushed(&batch.touches), "a slot is flushed before it is rewound");
-        sometimes!(RewindInFlush, !local.upkeep.sealing.is_idle());
-        // The answers of earlier records go first: one answer must not stand for records of two histories.
-        self.answer_appended(local, context);
-        match self.log_batch(from, batch, false, local, context) {
-            Ok(()) => self.answer_appended(local, context),
-            Err(why) => self.refuse(local.shard.id, from, why, context),
-        }
-        None
-    }
-
     /// After a commit, gives a snapshot of the shard to each link that waits for one.
     pub fn give_snapshots(&mut self, local: &LocalShard, context: &mut Context) {
         let LocalShard { shard, upkeep: maintenance, large_commits, .. } = local;
@@ -436,39 +426,6 @@ impl ShardReplication {
     pub fn refuse(&mut self, shard: ShardId, from: LinkId, why: String, context: &mut Context) {
         self.refused.push(from.ticket);
         answer(shard, from, Replicated::Refused(why), context);
-    }
-
-    /// Logs a record with the positions that the primary gave it, and makes it visible.
-    fn log_batch(
-        &mut self,
-        from: LinkId,
-        batch: ShardBatch,
-        is_committed: bool,
-        local: &mut LocalShard,
-        context: &mut Context,
-    ) -> Result<(), String> {
-        let (stream, lsn) = (batch.stream, batch.lsn);
-        if batch.is_large() {
-            let (shard, body) = (local.shard.id, batch.body.clone());
-            let read = move || BodyReader::new(body)?.try_for_each(|operation| operation.map(drop));
-            context
-                .jobs
-                .run(true, move || JobResult::Upkeep { shard, event: MaintenanceEvent::PrimaryRead(read()) });
-            local.large_commits.push(LargeCommit::of_record(batch, from, is_committed));
-            return Ok(());
-        }
-        let own = local.shard.join_replicated(&batch.touches, &batch.body, context.clock.now_ms());
-        let own = own.map_err(|error| error.to_string())?;
-        self.appended.retain(|of| (of.from, of.stream) != (from, stream));
-        self.appended.push(Appended { from, stream, lsn, own });
-        Ok(())
-    }
-
-    /// Answers for all records that this turn has logged.
-    fn answer_appended(&mut self, local: &mut LocalShard, context: &mut Context) {
-        for appended in std::mem::take(&mut self.appended) {
-            appended.answer(local, context);
-        }
     }
 
     /// Takes entries of a slot that is being copied here. Returns them if the ingest buffer is full.
@@ -590,21 +547,6 @@ fn may_adopt(waiting: &Adopting, LocalShard { shard, upkeep: maintenance, .. }: 
         Awaits::Files(_) => false,
         Awaits::Flush(flush) => flush <= maintenance.sealing.ended() && may_append(shard),
     }
-}
-
-/// Whether a record continues the history of each of its slots.
-fn continues(shard: &Shard, batch: &ShardBatch) -> Result<(), String> {
-    for touch in &batch.touches {
-        let next = shard.data.slots.get(touch.table, touch.slot).next_index;
-        if next != touch.index {
-            return Err(format!(
-                "record {} of slot {} of table {} has come where {next} is the next",
-                touch.index, touch.slot.0, touch.table.0
-            ));
-        }
-        invariant!(touch.term >= shard.data.slots.get(touch.table, touch.slot).term, "terms never fall");
-    }
-    Ok(())
 }
 
 /// Logs the first record of this node's term as the primary of these slots. Returns the request if the disk has no

@@ -314,6 +314,8 @@ impl Data {
     pub fn show_operation(&mut self, operation: &Operation, touches: &[Touch], lsn: u64, now_ms: u64) {
         match operation {
             Operation::Effect(effect) => self.show(effect, lsn, now_ms),
+            // Its base is lost or is in the past: see `patches.rs`.
+            Operation::Patch(_) => {}
             Operation::SlotWide(wide) => {
                 let garbage = self.slots.garbage().len();
                 self.watches.changed_wholly();

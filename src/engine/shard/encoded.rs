@@ -20,7 +20,7 @@ impl ShardWork {
     /// record.
     pub fn deletes(&self) -> bool {
         let deletes = |operation: &Operation| match operation {
-            Operation::Effect(effect) => adds_no_data(effect),
+            Operation::Effect(effect) | Operation::Patch(effect) => adds_no_data(effect),
             Operation::SlotWide(wide) => matches!(wide, SlotWide::Flush { .. }),
         };
         self.operations.iter().all(deletes) || self.finishes()

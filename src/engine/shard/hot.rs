@@ -20,7 +20,7 @@ use haypile_base::util::heap::{allocated, of_value};
 use haypile_base::value::{Blob, copied};
 use haypile_io::runtime::reaper;
 use haypile_storage::store::row::{Body, Row, Version};
-use haypile_storage::store::tx::Visit;
+use haypile_storage::store::tx::{Change, Visit};
 use haypile_storage::store::{
     ElementParts, ElementRange, ElementWrite, Elements, Generation, KeyName, Memtable, Memtables, NameTable,
     NameTables, NextTables, Replaced, Trace, WrittenVersion,
@@ -275,6 +275,20 @@ impl Hot {
     /// Like `element`, without the name tables.
     pub(super) fn written_element(&self, at: ElementParts<'_>) -> Option<Option<Bytes>> {
         self.newest(|memtable| memtable.known_element(at))
+    }
+
+    /// Whether the current memtable has the row or the element that this changes.
+    pub(super) fn is_in_current_memtable(
+        &self,
+        RowNameRef { incarnation, name }: RowNameRef<'_>,
+        change: &Change,
+    ) -> bool {
+        match change {
+            Change::Element { version, sub, .. } => {
+                self.memtable.element(ElementParts { incarnation, name, version: *version, sub }).is_some()
+            }
+            Change::Put(_) | Change::Delete => self.memtable.row(incarnation, name).is_some(),
+        }
     }
 
     /// Whether the files have all writes to this generation.

@@ -31,7 +31,9 @@ use haypile_commands::command::execute::Executed;
 use haypile_commands::command::flag;
 use haypile_commands::program::block::Mark;
 use haypile_storage::binlog::{FrameMeta, Lsn, Touch, Txn, Writer, renewed_term};
-use haypile_storage::store::effects::{BodyError, BodyReader, BodyWriter, Operation, Origin, SlotWide};
+use haypile_storage::store::effects::{
+    BodyError, BodyReader, BodyWriter, Operation, Origin, SlotWide, has_patches,
+};
 use haypile_storage::store::tx::{Effect, OwnChanges, Scope};
 use haypile_storage::store::{ElementParts, FetchedValue, Wanted};
 use smallvec::SmallVec;
@@ -378,9 +380,15 @@ impl Shard {
         self.frees_space |= self.is_full();
         let touches = self.touch(effects);
         self.body.clear();
-        BodyWriter::new(&mut self.body, origin).effects(effects);
+        self.data.encode(effects, origin, &mut self.body);
         let meta = FrameMeta { touches: &touches, txn: None };
-        self.log.append(&meta, now_ms, &[&self.body])
+        let lsn = self.log.append(&meta, now_ms, &[&self.body]);
+        // The checks of a record compare whole values. Each patch was checked when it was made.
+        if knobs::are_on() && has_patches(&self.body) {
+            self.body.clear();
+            BodyWriter::new(&mut self.body, origin).effects(effects);
+        }
+        lsn
     }
 
     /// Like `join`, for this shard's share of a multi-shard transaction or of a command on entire tables. `others` are
@@ -398,10 +406,7 @@ impl Shard {
         self.body.clear();
         let mut body = BodyWriter::new(&mut self.body, work.origin);
         for operation in work.operations.iter().chain(others.iter().flat_map(|other| &other.operations)) {
-            match operation {
-                Operation::Effect(effect) => body.effect(effect),
-                Operation::SlotWide(wide) => body.slot_wide(wide),
-            }
+            body.operation(operation);
         }
         let meta = FrameMeta { touches: &touches, txn: txn.as_ref() };
         let lsn = self.log.append(&meta, now_ms, &[&self.body]);
@@ -418,27 +423,41 @@ impl Shard {
         self.join_work(&nothing, &[], Some(txn), now_ms)
     }
 
-    /// Logs a record with the positions that a primary gave it, and makes it visible.
+    /// The operations of a primary's record.
+    pub(crate) fn decode_replicated(&self, body: &Bytes) -> Result<Vec<Operation>, BodyError> {
+        let operations: Vec<Operation> = BodyReader::new(body.clone()).and_then(Iterator::collect)?;
+        // Once it is logged, such a record would also stop every later start.
+        if operations.iter().any(
+            |of| matches!(of, Operation::Effect(of) | Operation::Patch(of) if !self.data.slots.has(of.slot)),
+        ) {
+            return Err(BodyError("it writes a slot that cannot exist"));
+        }
+        Ok(operations)
+    }
+
+    /// Logs a record with the positions that a primary gave it, and makes it visible. `operations` are those of `body`,
+    /// with its patches applied.
     pub(crate) fn join_replicated(
         &mut self,
         touches: &[Touch],
-        body: &Bytes,
+        body: &[u8],
+        operations: &[Operation],
         now_ms: u64,
-    ) -> Result<Lsn, BodyError> {
-        let operations: Vec<Operation> = BodyReader::new(body.clone()).and_then(Iterator::collect)?;
-        // Once it is logged, such a record would also stop every later start.
-        if operations.iter().any(|of| matches!(of, Operation::Effect(of) if !self.data.slots.has(of.slot))) {
-            return Err(BodyError("it writes a slot that cannot exist"));
-        }
+    ) -> Lsn {
         self.frees_space |= self.is_full();
-        let lsn = self.log.append(&FrameMeta { touches, txn: None }, now_ms, &[body]);
+        // A full disk takes a primary's records by the size that they have.
+        let whole = has_patches(body)
+            .then(|| self.data.encode_replicated(body, operations, self.log.has_capacity()))
+            .flatten();
+        let lsn =
+            self.log.append(&FrameMeta { touches, txn: None }, now_ms, &[whole.as_deref().unwrap_or(body)]);
         self.received += 1;
         self.data.set_positions(touches);
         self.data.note_if_rewind(body, lsn.0);
-        for operation in &operations {
+        for operation in operations {
             self.data.show_operation(operation, touches, lsn.0, now_ms);
         }
-        Ok(lsn)
+        lsn
     }
 
     /// In a cluster: begins this node's term as the primary of slots, with a record that touches them and changes
@@ -551,7 +570,9 @@ impl Shard {
         let (mut slots, mut tables) = (SmallVec::<[_; 2]>::new(), Vec::new());
         for operation in operations {
             match operation {
-                Operation::Effect(effect) => slots.push((effect.table, effect.slot)),
+                Operation::Effect(effect) | Operation::Patch(effect) => {
+                    slots.push((effect.table, effect.slot))
+                }
                 Operation::SlotWide(wide) => tables.push(wide),
             }
         }

@@ -18,6 +18,7 @@ use super::write_batch::WriteBatch;
 use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::knobs::{self, Knob};
+use haypile_base::limits::patches::PATCH_MIN_BYTES;
 use haypile_base::limits::{INDEX_MAX_ENTRIES, RUN_MAX_ENTRIES};
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::util::hit_rate::HitRateEstimate;
@@ -60,13 +61,13 @@ pub struct TurnView<'s> {
 
 impl<'s> TurnView<'s> {
     /// Caches the last element that was read from RocksDB, unless these effects are about to take it out again. Most
-    /// commands that write one have just read it.
+    /// commands that write one have just read it. A large one is cached anyway, as the base of a patch.
     pub fn cache_read(&mut self, effects: &[Effect]) {
         let Some((key, value)) = self.read.take() else { return };
         let (_, read) = key.split();
         let is_it =
             |effect: &Effect| matches!(&effect.change, Change::Element { sub, .. } if sub[..] == *read);
-        if !effects.iter().any(is_it) {
+        if value.len() >= PATCH_MIN_BYTES || !effects.iter().any(is_it) {
             self.hot.balance_caches();
             self.hot.elements.fill(key, &value);
         }

@@ -143,6 +143,7 @@ fn configure(core: &mut Core) {
     core.owner.configure(&config);
     core.timing.configure(&config, core.owner.context.recorders.core.is_on());
     paging::with_conditions(|of| of.setting = config.sorted_set_pages);
+    haypile_base::patching::with_conditions(|of| of.setting = config.binlog_patches);
     core.connections.memory.set_max_bytes(config.maxmemory_clients.bytes(config.memory_budget));
     core.owner.context.events.threshold_ms = config.latency_monitor_threshold_ms;
     core.owner.context.setting.reply_max_elements = config.reply_max_elements;

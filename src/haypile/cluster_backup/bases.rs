@@ -1,7 +1,7 @@
 //! Reads the entries of slots from their primary, and stores what differs from their last bases.
 
 use super::manifest::{Base, Extent, Manifest};
-use super::merge::{Layer, Merged};
+use super::merge::{Merged, stored_layer};
 use super::nodes::{Failure, Node, Stream};
 use super::repository::{Repository, Writer};
 use haypile_base::slot::set::{self, TableSlots};
@@ -113,9 +113,8 @@ impl Reader<'_> {
         stream: &mut Stream<'_>,
         out: &mut Writer<'_>,
     ) -> Result<Compared, Failure> {
-        let mut merged = Merged::new(
-            layers.iter().map(|layer| Box::new(self.repository.items(*layer)) as Layer<'_>).collect(),
-        );
+        let mut merged =
+            Merged::new(layers.iter().map(|layer| stored_layer(self.repository.items(*layer))).collect());
         let mut next_old = || merged.as_mut().ok()?.next_entry().map_err(|why| merged = Err(why)).ok()?;
         let (mut old, mut compared) = (next_old(), Compared::default());
         loop {

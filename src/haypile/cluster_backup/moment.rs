@@ -2,7 +2,7 @@
 
 use super::changes::Changes;
 use super::manifest::{Base, Manifest, SavedSlot, named};
-use super::merge::{Layer, Merged};
+use super::merge::{Merged, Value, stored_layer};
 use super::nodes::in_parallel;
 use super::repository::{Repository, piece_name};
 use bytes::Bytes;
@@ -180,7 +180,7 @@ impl<'r> Moment<'r> {
         data.is_in_doubt = prepared.iter().any(|[(table, _), home]| {
             data.tables.contains(table) && set::holds(&self.lacking, home.0, home.1)
         });
-        effects.into_iter().try_for_each(|effect| data.apply_effect(effect))?;
+        effects.into_iter().try_for_each(|effect| data.apply_effect(effect, Value::Whole))?;
         Ok(data)
     }
 
@@ -250,7 +250,12 @@ impl Data<'_> {
         for operation in BodyReader::new(body).map_err(|why| moment.damaged(slot, why.0))? {
             match operation.map_err(|why| moment.damaged(slot, why.0))? {
                 Operation::Effect(effect) if (effect.table, effect.slot) == slot => {
-                    self.apply_effect(effect)?
+                    self.apply_effect(effect, Value::Whole)?
+                }
+                Operation::Patch(effect)
+                    if (effect.table, effect.slot) == slot && !is_record(&effect.name) =>
+                {
+                    self.apply_effect(effect, |patch| Value::Patches(vec![patch]))?
                 }
                 Operation::SlotWide(SlotWide::Flush { table, slots }) => {
                     if table == slot.0 && slots.iter().any(|range| range.holds(slot.1)) {
@@ -264,7 +269,12 @@ impl Data<'_> {
         Ok(())
     }
 
-    fn apply_effect(&mut self, Effect { table, slot, name, change, .. }: Effect) -> Result<(), String> {
+    /// `kind` says what the bytes of the effect are.
+    fn apply_effect(
+        &mut self,
+        Effect { table, slot, name, change, .. }: Effect,
+        kind: fn(Bytes) -> Value,
+    ) -> Result<(), String> {
         let (slot, name) = ((table, slot), Bytes::copy_from_slice(&name));
         let (key, value) = match change {
             change if is_record(&name) => {
@@ -284,7 +294,7 @@ impl Data<'_> {
                 value.as_deref().map(Bytes::copy_from_slice),
             ),
         };
-        self.changes.set(slot, key, value)
+        self.changes.set(slot, key, value.map_or(Value::Deleted, kind))
     }
 
     /// No slot had a higher one.
@@ -304,10 +314,8 @@ impl Data<'_> {
             .base
             .layers;
         Merged::new(
-            self.changes.over(
-                slot,
-                layers.iter().map(|layer| Box::new(repository.items(*layer)) as Layer<'_>).collect(),
-            ),
+            self.changes
+                .over(slot, layers.iter().map(|layer| stored_layer(repository.items(*layer))).collect()),
         )
     }
 }

@@ -7,6 +7,7 @@ use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
 use haypile_base::paging;
+use haypile_base::patching;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::recovery::{self, Opening, ShardPlan};
@@ -23,7 +24,7 @@ const SHARDS_PER_DISK: usize = 2;
 pub fn open_data(config: &Config, cores: u16) -> Result<DataDir, Fault> {
     let mut data = DataDir::open_on(&config.data_dir, wanted(config, cores), &config.data_dirs.0)?;
     placing::place_if_new(&mut data, cores, !config.cluster.is_empty())?;
-    begin_paging(config, &data)?;
+    allow_encodings(config, &data)?;
     for place in data.disks.places() {
         if let Err(error) = checkpoint::tidy(&place) {
             tracing::warn!(dir = %place.display(), %error, "the rest of a backup cannot be removed");
@@ -32,13 +33,19 @@ pub fn open_data(config: &Config, cores: u16) -> Result<DataDir, Fault> {
     Ok(data)
 }
 
-fn begin_paging(config: &Config, data: &DataDir) -> Result<(), Fault> {
-    let file = data.path.join(paging::FILE);
-    let failed = |error| Fault::new(file.display().to_string(), error);
-    if data.is_new()? {
-        atomic_file::replace(&file, &[]).map_err(failed)?;
-    }
-    let has_file = file.try_exists().map_err(failed)?;
+/// A new directory gets the files that allow pages and patches.
+fn allow_encodings(config: &Config, data: &DataDir) -> Result<(), Fault> {
+    let is_new = data.is_new()?;
+    let has = |name| {
+        let file = data.path.join(name);
+        let written = if is_new { atomic_file::replace(&file, &[]) } else { Ok(()) };
+        written
+            .and_then(|()| file.try_exists())
+            .map_err(|error| Fault::new(file.display().to_string(), error))
+    };
+    let has_file = has(patching::FILE)?;
+    patching::with_conditions(|of| (of.setting, of.has_file) = (config.binlog_patches, has_file));
+    let has_file = has(paging::FILE)?;
     paging::with_conditions(|of| {
         (of.setting, of.has_file, of.cluster_agrees) =
             (config.sorted_set_pages, has_file, config.cluster.is_empty());

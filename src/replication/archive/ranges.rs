@@ -12,7 +12,7 @@ use haypile_storage::binlog::{Lsn, Reader, RealDisk, Record, Txn};
 use haypile_storage::store::effects::{Adopted, BodyReader, Operation, SlotWide};
 use haypile_storage::store::row::LOG_ONLY_TAG;
 use haypile_storage::store::tx::{Change, Effect};
-use haypile_storage::store::{ElementKey, Entry, EntryRange, Generation, Inspected, RangeCopy};
+use haypile_storage::store::{ElementKey, Entry, EntryRange, Generation, Inspected, RangeCopy, patch};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -145,7 +145,8 @@ impl Ranges {
 
     fn apply_one(&mut self, operation: Operation, record: &Record<'_>) -> Result<(), Error> {
         match operation {
-            Operation::Effect(effect) => self.change(&effect),
+            Operation::Effect(effect) => self.change(&effect, false),
+            Operation::Patch(effect) => self.change(&effect, true),
             Operation::SlotWide(SlotWide::Flush { table, slots }) => {
                 for part in self.parts.iter_mut().filter(|part| slots.iter().any(|of| of.holds(part.slot))) {
                     self.bytes -= part.empty(table);
@@ -161,7 +162,7 @@ impl Ranges {
         Ok(())
     }
 
-    fn change(&mut self, effect: &Effect) {
+    fn change(&mut self, effect: &Effect, is_patch: bool) {
         let parts = self.parts_of(effect.slot);
         let (element, key, value) = match &effect.change {
             _ if parts.is_empty() => return,
@@ -180,7 +181,14 @@ impl Ranges {
         for part in
             self.parts[parts].iter_mut().filter(|part| part.range.element == element && part.has(&key))
         {
-            part.set(effect.table, &key, value.as_deref(), &mut self.bytes);
+            if !is_patch {
+                part.set(effect.table, &key, value.as_deref(), &mut self.bytes);
+            } else if let Some((base, patch)) =
+                part.tables.get(&effect.table).and_then(|of| of.entries.get(&key[..])).zip(value.as_ref())
+                && let Some(patched) = patch::apply_to_entry(element, base, patch)
+            {
+                part.set(effect.table, &key, Some(&patched), &mut self.bytes);
+            }
         }
         cut(&mut self.parts, &mut self.bytes);
     }

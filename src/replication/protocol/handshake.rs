@@ -12,6 +12,10 @@ use haypile_commands::types::dump::Reader;
 #[doc(hidden)]
 pub const RECOVERS: &str = "recovers";
 
+/// Internal: with this option word a capture says that it will not come back for the records that it misses.
+#[doc(hidden)]
+pub const TEMPORARY: &str = "temporary";
+
 /// What subscribes to a primary's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subscriber {
@@ -47,6 +51,12 @@ pub struct Extras {
     pub together: bool,
     /// Sorted sets in pages.
     pub pages: bool,
+    /// Internal: records with patches.
+    #[doc(hidden)]
+    pub patches: bool,
+    /// Internal: see `TEMPORARY`.
+    #[doc(hidden)]
+    pub is_temporary: bool,
 }
 
 /// A Redis replica, or a program that acts as one, as it describes itself with REPLCONF, SYNC and PSYNC.
@@ -80,7 +90,8 @@ impl Extras {
             b"news" => self.news = true,
             b"together" => self.together = true,
             b"pages" => self.pages = true,
-            _ => {}
+            b"patches" => self.patches = true,
+            word => self.is_temporary |= word == TEMPORARY.as_bytes(),
         }
     }
 }

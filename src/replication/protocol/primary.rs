@@ -272,6 +272,12 @@ impl Primary {
         self.streams.iter_mut().for_each(|stream| stream.is_to_earlier = may_be && is_node);
     }
 
+    /// Internal: the replica cannot apply patches.
+    #[doc(hidden)]
+    pub fn send_no_patches(&mut self) {
+        self.streams.iter_mut().for_each(|stream| stream.needs_whole_values = true);
+    }
+
     /// Replaces the time in `Settings`.
     pub fn set_timeout(&mut self, timeout_ms: u64) {
         self.settings.timeout_ms = timeout_ms;

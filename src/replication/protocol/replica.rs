@@ -77,7 +77,7 @@ pub enum Event {
     Adopted { shard: ShardId, own: Lsn },
     /// Answer to `Rewind`, for each shard in order. The last record of it is at LSN `own` of the local log.
     Rewound { shard: ShardId, own: Lsn },
-    /// Answer to `Rewind`: nothing was changed, and this slot needs a full copy.
+    /// Answer to `Rewind`, or to an `Apply` whose patch lacks its base: this slot needs a full copy.
     NotRewound { slot: SlotName, why: String },
     /// A shard has refused an action: it does not continue what the shard has, or a copy could not be stored.
     Refused { shard: ShardId, why: String },

@@ -63,7 +63,7 @@ impl ChangedKeys {
         let mut effects = Vec::new();
         for operation in operations.into_iter().flatten() {
             match operation {
-                Operation::Effect(effect) => effects.push(effect),
+                Operation::Effect(effect) | Operation::Patch(effect) => effects.push(effect),
                 Operation::SlotWide(_) => {
                     return touches.iter().for_each(|touch| self.give_up((touch.table, touch.slot)));
                 }

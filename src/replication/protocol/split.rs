@@ -14,7 +14,7 @@ use haypile_storage::binlog::Touch;
 use haypile_storage::store::effects::{
     BodyError, BodyReader, BodyWriter, Operation, Origin, Outline, SlotRange, SlotWide, outline,
 };
-use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::tx::Change;
 use smallvec::SmallVec;
 
 /// Why a record cannot be split.
@@ -62,6 +62,11 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
                     operations.push(Operation::Effect(effect));
                 }
             }
+            Operation::Patch(effect) => {
+                if touched(&record.touches, effect.table, effect.slot) {
+                    operations.push(Operation::Patch(effect));
+                }
+            }
             Operation::SlotWide(SlotWide::Flush { table, slots }) => {
                 let slots = inside(&record.touches, table, &slots);
                 if !slots.is_empty() {
@@ -100,7 +105,7 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
 }
 
 fn is_element(operation: &Operation) -> bool {
-    matches!(operation, Operation::Effect(Effect { change: Change::Element { .. }, .. }))
+    matches!(operation, Operation::Effect(of) | Operation::Patch(of) if matches!(of.change, Change::Element { .. }))
 }
 
 fn touched(touches: &[Touch], table: TableId, slot: Slot) -> bool {
@@ -184,9 +189,9 @@ fn write(
     let cut = |slots: &[SlotRange]| runs(each(slots).filter(|slot| placement.shard_of(*slot) == shard));
     for operation in operations {
         let wide = match operation {
-            Operation::Effect(effect) => {
+            Operation::Effect(effect) | Operation::Patch(effect) => {
                 if placement.shard_of(effect.slot) == shard {
-                    writer.effect(effect);
+                    writer.operation(operation);
                     batch.operations += 1;
                     batch.elements |= is_element(operation);
                 }
@@ -215,6 +220,7 @@ mod tests {
     use bytes::Bytes;
     use haypile_storage::binlog::Lsn;
     use haypile_storage::store::Row;
+    use haypile_storage::store::tx::Effect;
 
     const LAYOUT: u16 = 8;
 
@@ -240,10 +246,7 @@ mod tests {
         let mut body = Vec::new();
         let mut writer = BodyWriter::new(&mut body, Origin::TRANSACTION);
         for operation in operations {
-            match operation {
-                Operation::Effect(effect) => writer.effect(effect),
-                Operation::SlotWide(wide) => writer.slot_wide(wide),
-            }
+            writer.operation(operation);
         }
         let touch =
             |at: &(u32, u16)| Touch { table: TableId(at.0), slot: Slot(at.1), index: 1, term: 1 << 40 };

@@ -16,7 +16,7 @@ use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
-use haypile_storage::store::effects::{Origin, origin};
+use haypile_storage::store::effects::{Origin, has_patches, origin};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -108,6 +108,8 @@ pub(super) struct Stream {
     slots: Option<Arc<TableSlots>>,
     /// The replica could lose unprepared elements, so their slots are copied instead.
     pub is_to_earlier: bool,
+    /// The replica cannot apply patches, so their slots are copied instead.
+    pub needs_whole_values: bool,
     pub phase: Phase,
     /// All records from this LSN on are considered for sending.
     flows_from: Lsn,
@@ -154,6 +156,7 @@ impl Stream {
             placement,
             slots: None,
             is_to_earlier: false,
+            needs_whole_values: false,
             phase: Phase::AwaitingPositions,
             flows_from: Lsn::ZERO,
             next: Lsn::ZERO,
@@ -397,7 +400,7 @@ impl Stream {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
         let copied = match origin(&body) {
             Some(Origin::UNPREPARED | Origin::LARGE_VALUE) => self.is_to_earlier,
-            origin => origin == Some(Origin::COPY),
+            origin => origin == Some(Origin::COPY) || self.needs_whole_values && has_patches(&body),
         };
         let all = touches.len();
         touches.retain(|touch| self.placement.shard_of(touch.slot) == self.shard);

@@ -91,8 +91,17 @@ impl Translator {
         if origin == Origin::UNPREPARED {
             return Ok(Vec::new());
         }
-        let effects = self.wide(without_pages(origin, operations)?, is_whole, out)?;
-        let mut need_full_value = Vec::new();
+        let operations = without_pages(origin, operations)?;
+        let patched = operations
+            .iter()
+            .filter_map(|of| if let Operation::Patch(effect) = of { Some(effect.clone()) } else { None });
+        let mut need_full_value: Vec<_> =
+            by_key(patched.collect()).into_iter().map(|changes| changes.key).collect();
+        need_full_value.iter().for_each(|key| self.forget(key));
+        let mut effects = self.wide(operations, is_whole, out)?;
+        effects.retain(|effect| {
+            !need_full_value.iter().any(|key| key.table == effect.table && key.name == effect.name)
+        });
         for changes in by_key(effects) {
             let index = indexes.get(&(changes.key.table, changes.key.slot)).copied().unwrap_or_default();
             let before = (out.bytes.len(), out.selected);
@@ -130,6 +139,7 @@ impl Translator {
         for operation in operations {
             match operation {
                 Operation::Effect(effect) => effects.push(effect),
+                Operation::Patch(_) => {}
                 Operation::SlotWide(SlotWide::Flush { table, slots }) if is_whole => {
                     let is_gone = |slot: Slot| slots.iter().any(|range| range.holds(slot));
                     effects.retain(|effect: &Effect| effect.table != table || !is_gone(effect.slot));

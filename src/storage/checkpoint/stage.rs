@@ -20,13 +20,14 @@ const NAME: &str = "backup.new";
 
 /// The node's settings files, which belong to a backup beside the shards' files. All of them are replaced
 /// atomically.
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 8] = [
     "placement.toml",
     "slots.toml",
     "functions.dump",
     "redis-terms",
     "topology",
     haypile_base::paging::FILE,
+    haypile_base::patching::FILE,
     crate::disks::LAST_FAILURE,
 ];
 

@@ -4,16 +4,20 @@
 //! FORMAT.md has the layout. This module knows nothing of frames, positions or RocksDB.
 
 use super::key::{Generation, NAME_MAX_BYTES};
+use super::patch;
 use super::row::{Row, Version};
 use super::tx::{Change, Effect, Unprepared};
 use super::varint;
 use bytes::{Buf, Bytes};
+use haypile_base::limits::patches::PATCHES_PER_RECORD_MAX;
 use haypile_base::slot::{Slot, TableId};
 use haypile_base::value::{Blob, copied};
 use smallvec::SmallVec;
 
 /// Version of the layout; any other is refused.
 const BODY_FORMAT: u8 = 1;
+/// The same layout, in a body that has patches.
+const WITH_PATCHES: u8 = 2;
 
 /// What kind of command produced a frame's effects; shown when a log is inspected. Unknown values are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +98,9 @@ pub struct Adopted {
 pub enum Operation {
     Effect(Effect),
     SlotWide(SlotWide),
+    /// Internal: an effect whose `patch::value` is a patch for the value that it replaces.
+    #[doc(hidden)]
+    Patch(Effect),
 }
 
 const OP_PUT: u8 = 1;
@@ -104,6 +111,8 @@ const OP_FLUSH: u8 = 5;
 const OP_SWAP_TABLES: u8 = 6;
 const OP_SWAP_SLOTS: u8 = 7;
 const OP_ADOPT: u8 = 8;
+const OP_PATCH: u8 = 9;
+const OP_PATCH_ELEMENT: u8 = 10;
 const OP_MASK: u8 = 0x0f;
 /// The operation's key is that of the previous effect.
 const SAME_KEY: u8 = 0x10;
@@ -113,14 +122,17 @@ const EXISTED: u8 = 0x40;
 /// Appends an encoded body to a buffer, one operation at a time.
 pub struct BodyWriter<'a> {
     out: &'a mut Vec<u8>,
+    /// Where the body begins in `out`.
+    start: usize,
     last: Option<(TableId, Slot, &'a [u8])>,
 }
 
 impl<'a> BodyWriter<'a> {
     #[inline]
     pub fn new(out: &'a mut Vec<u8>, origin: Origin) -> BodyWriter<'a> {
+        let start = out.len();
         out.extend_from_slice(&[BODY_FORMAT, origin.0]);
-        BodyWriter { out, last: None }
+        BodyWriter { out, start, last: None }
     }
 
     #[inline]
@@ -130,6 +142,31 @@ impl<'a> BodyWriter<'a> {
         }
     }
 
+    /// Internal.
+    #[doc(hidden)]
+    pub fn operation(&mut self, operation: &'a Operation) {
+        match operation {
+            Operation::Effect(effect) => self.effect(effect),
+            Operation::SlotWide(wide) => self.slot_wide(wide),
+            Operation::Patch(effect) => self.write_patch(effect, &effect.change),
+        }
+    }
+
+    /// Internal: writes an effect with a patch in place of its value.
+    #[doc(hidden)]
+    pub fn patch(&mut self, effect: &'a Effect, patch: Bytes) {
+        self.write_patch(effect, &patch::with_value(effect, patch).change);
+    }
+
+    fn write_patch(&mut self, effect: &'a Effect, change: &Change) {
+        self.out[self.start] = WITH_PATCHES;
+        self.write(
+            if matches!(change, Change::Put(_)) { OP_PATCH } else { OP_PATCH_ELEMENT },
+            effect,
+            change,
+        );
+    }
+
     pub fn effect(&mut self, effect: &'a Effect) {
         let op = match &effect.change {
             Change::Put(_) => OP_PUT,
@@ -137,6 +174,11 @@ impl<'a> BodyWriter<'a> {
             Change::Element { value: Some(_), .. } => OP_PUT_ELEMENT,
             Change::Element { value: None, .. } => OP_DELETE_ELEMENT,
         };
+        self.write(op, effect, &effect.change);
+    }
+
+    #[inline(always)]
+    fn write(&mut self, op: u8, effect: &'a Effect, change: &Change) {
         let existed = match effect.existed {
             // The log omits this flag for elements, because it would be wrong when replayed over files that
             // hold later writes.
@@ -155,7 +197,7 @@ impl<'a> BodyWriter<'a> {
             self.bytes(&effect.name);
             self.last = Some(key);
         }
-        match &effect.change {
+        match change {
             Change::Put(row) => self.row(row),
             Change::Delete => {}
             Change::Element { version, sub, value } => {
@@ -227,7 +269,47 @@ impl<'a> BodyWriter<'a> {
     }
 }
 
-/// Appends the operations of one body to another, which may still be empty.
+/// Internal: the body with these operations.
+#[doc(hidden)]
+pub fn encode(origin: Origin, operations: &[Operation]) -> Vec<u8> {
+    let mut body = Vec::new();
+    let mut writer = BodyWriter::new(&mut body, origin);
+    operations.iter().for_each(|operation| writer.operation(operation));
+    body
+}
+
+/// Internal: whether a body has an `Operation::Patch`.
+#[doc(hidden)]
+#[inline]
+pub fn has_patches(body: &[u8]) -> bool {
+    body.first() == Some(&WITH_PATCHES)
+}
+
+/// Internal: turns the patches of a record into effects. `stored` finds a base that no earlier operation of the record
+/// has written. A patch stays as it is if its base is missing. Returns whether none has stayed.
+#[doc(hidden)]
+pub fn resolve_patches<E>(
+    operations: &mut [Operation],
+    mut stored: impl FnMut(&Effect) -> Result<Option<Bytes>, E>,
+) -> Result<bool, E> {
+    let mut is_whole = true;
+    for at in 0..operations.len() {
+        let Operation::Patch(effect) = &operations[at] else { continue };
+        let earlier = operations[..at].iter().rev().find_map(|operation| match operation {
+            Operation::Effect(earlier) if patch::is_same_place(earlier, effect) => Some(earlier),
+            _ => None,
+        });
+        let found = if earlier.is_none() { stored(effect)? } else { None };
+        let base = earlier.map_or(found.as_deref(), patch::value);
+        match base.zip(patch::value(effect)).and_then(|(base, steps)| patch::apply(base, steps)) {
+            Some(new) => operations[at] = Operation::Effect(patch::with_value(effect, new)),
+            None => is_whole = false,
+        }
+    }
+    Ok(is_whole)
+}
+
+/// Appends the operations of one body to another, which may still be empty. Neither may have patches.
 pub fn append_body(body: &mut Vec<u8>, other: &[u8]) {
     const HEAD_BYTES: usize = 2;
     body.extend_from_slice(&other[if body.is_empty() { 0 } else { HEAD_BYTES }..]);
@@ -241,7 +323,7 @@ pub struct BodyError(pub &'static str);
 /// The origin of a body, without decoding the rest.
 pub fn origin(body: &[u8]) -> Option<Origin> {
     match body {
-        [BODY_FORMAT, origin, ..] => Some(Origin(*origin)),
+        [BODY_FORMAT | WITH_PATCHES, origin, ..] => Some(Origin(*origin)),
         _ => None,
     }
 }
@@ -258,15 +340,15 @@ pub struct Outline {
 
 /// Summarises a body without decoding its values.
 pub fn outline(body: &[u8]) -> Result<Outline, BodyError> {
-    let [BODY_FORMAT, _, rest @ ..] = body else { return Err(BodyError("unknown format")) };
+    let [BODY_FORMAT | WITH_PATCHES, _, rest @ ..] = body else { return Err(BodyError("unknown format")) };
     let (mut rest, mut outline) = (rest, Outline::default());
     while let Some((&tag, after)) = rest.split_first() {
         rest = after;
         let op = tag & OP_MASK;
         let (numbers, texts) = match op {
-            OP_PUT => (0, 1),
+            OP_PUT | OP_PATCH => (0, 1),
             OP_DELETE => (0, 0),
-            OP_PUT_ELEMENT => (1, 2),
+            OP_PUT_ELEMENT | OP_PATCH_ELEMENT => (1, 2),
             OP_DELETE_ELEMENT => (1, 1),
             _ => return Ok(Outline { slot_wide: true, ..outline }),
         };
@@ -312,13 +394,22 @@ pub struct BodyReader {
     len: usize,
     origin: Origin,
     last: Option<(TableId, Slot, Blob)>,
+    /// How many more patches the body may have.
+    patches_left: usize,
 }
 
 impl BodyReader {
     pub fn new(body: Bytes) -> Result<BodyReader, BodyError> {
         match body.as_ref() {
-            [BODY_FORMAT, origin, ..] => {
-                Ok(BodyReader { origin: Origin(*origin), len: body.len(), rest: body.slice(2..), last: None })
+            [BODY_FORMAT | WITH_PATCHES, origin, ..] => {
+                let patches_left = if has_patches(&body) { PATCHES_PER_RECORD_MAX } else { 0 };
+                Ok(BodyReader {
+                    origin: Origin(*origin),
+                    len: body.len(),
+                    rest: body.slice(2..),
+                    last: None,
+                    patches_left,
+                })
             }
             [_, _, ..] => Err(BodyError("unknown format")),
             _ => Err(BodyError("shorter than its head")),
@@ -334,6 +425,12 @@ impl BodyReader {
         match tag & OP_MASK {
             OP_PUT | OP_DELETE | OP_PUT_ELEMENT | OP_DELETE_ELEMENT => {
                 self.effect(tag).map(Operation::Effect)
+            }
+            OP_PATCH | OP_PATCH_ELEMENT => {
+                self.patches_left = self.patches_left.checked_sub(1).ok_or(BodyError("too many patches"))?;
+                let effect = self.effect(tag)?;
+                patch::value(&effect).and_then(patch::steps).ok_or(BodyError("a patch is malformed"))?;
+                Ok(Operation::Patch(effect))
             }
             OP_FLUSH if tag == OP_FLUSH => self.flush().map(Operation::SlotWide),
             OP_SWAP_TABLES if tag == OP_SWAP_TABLES => {
@@ -374,12 +471,14 @@ impl BodyReader {
         }
         let (table, slot, name) = self.last.clone().ok_or(BodyError("no key before"))?;
         let change = match tag & OP_MASK {
-            OP_PUT => Change::Put(Row::decode(&self.value()?).map_err(|error| BodyError(error.0))?),
+            OP_PUT | OP_PATCH => {
+                Change::Put(Row::decode(&self.value()?).map_err(|error| BodyError(error.0))?)
+            }
             OP_DELETE => Change::Delete,
             op => {
                 let version = Version(self.number()?);
                 let sub = SmallVec::from_slice(&self.bytes()?);
-                let value = if op == OP_PUT_ELEMENT { Some(self.value()?) } else { None };
+                let value = if op == OP_DELETE_ELEMENT { None } else { Some(self.value()?) };
                 Change::Element { version, sub, value }
             }
         };
@@ -457,196 +556,4 @@ impl Iterator for BodyReader {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::row::{Body, Form, Kind};
-    use super::*;
-    use haypile_base::util::damage::damaged;
-    use proptest::collection::vec;
-    use proptest::option;
-    use proptest::prelude::*;
-    use proptest::strategy::ValueTree;
-    use proptest::test_runner::TestRunner;
-
-    fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
-        vec(any::<u8>(), 0..max).prop_map(Bytes::from)
-    }
-
-    fn row() -> impl Strategy<Value = Row> {
-        let body = prop_oneof![
-            bytes(300).prop_map(|value| Body::Inline(value.into())),
-            (any::<u64>(), any::<u64>())
-                .prop_map(|(version, len)| Body::Pieces { version: Version(version), len }),
-        ];
-        let form = prop_oneof![Just(Form::Plain), Just(Form::Text), Just(Form::Raw)];
-        (form, option::of(any::<u64>()), body).prop_map(|(form, expire_ms, body)| Row {
-            form,
-            expire_ms,
-            ..Row::new(Kind::String, body)
-        })
-    }
-
-    fn change() -> impl Strategy<Value = Change> {
-        prop_oneof![
-            row().prop_map(Change::Put),
-            Just(Change::Delete),
-            (any::<u64>(), vec(any::<u8>(), 0..20), option::of(bytes(200))).prop_map(
-                |(version, sub, value)| {
-                    Change::Element { version: Version(version), sub: SmallVec::from_vec(sub), value }
-                }
-            ),
-        ]
-    }
-
-    fn operation() -> impl Strategy<Value = Operation> {
-        let name = prop_oneof![Just(Bytes::from_static(b"same")), bytes(40)];
-        let effect = (0..3u32, 0..3u16, name, change(), option::of(any::<bool>())).prop_map(
-            |(table, slot, name, change, existed)| {
-                let existed = existed.filter(|_| !matches!(change, Change::Element { .. }));
-                Operation::Effect(Effect {
-                    table: TableId(table),
-                    slot: Slot(slot),
-                    name: name.into(),
-                    change,
-                    existed,
-                })
-            },
-        );
-        let range = (any::<u16>(), any::<u16>())
-            .prop_map(|(a, b)| SlotRange { first: Slot(a.min(b)), last: Slot(a.max(b)) });
-        let ranges = vec(range, 0..5);
-        let flush = (any::<u32>(), ranges.clone())
-            .prop_map(|(table, slots)| SlotWide::Flush { table: TableId(table), slots });
-        let swap = (any::<u32>(), any::<u32>(), ranges).prop_map(|(a, b, slots)| SlotWide::SwapTables {
-            a: TableId(a),
-            b: TableId(b),
-            slots,
-        });
-        let numbers = (any::<u64>(), any::<u64>(), any::<u64>());
-        let adopt = (any::<u32>(), any::<u16>(), 0..u32::MAX - 1, numbers).prop_map(
-            |(table, slot, generation, (index, term, keys_estimate))| SlotWide::Adopt {
-                table: TableId(table),
-                slot: Slot(slot),
-                adopted: Adopted { incarnation: Generation(generation), index, term, keys_estimate },
-            },
-        );
-        let wide = prop_oneof![flush, swap, adopt].prop_map(Operation::SlotWide);
-        prop_oneof![8 => effect, 2 => wide]
-    }
-
-    fn encode(operations: &[Operation]) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mut body = BodyWriter::new(&mut out, Origin::TRANSACTION);
-        for operation in operations {
-            match operation {
-                Operation::Effect(effect) => body.effect(effect),
-                Operation::SlotWide(change) => body.slot_wide(change),
-            }
-        }
-        out
-    }
-
-    proptest! {
-        #[test]
-        fn bodies_survive_encoding(operations in vec(operation(), 0..12)) {
-            let reader = BodyReader::new(Bytes::from(encode(&operations))).unwrap();
-            prop_assert_eq!(reader.origin(), Origin::TRANSACTION);
-            prop_assert_eq!(reader.collect::<Result<Vec<_>, _>>(), Ok(operations));
-        }
-
-        #[test]
-        fn an_outline_says_what_a_body_has(operations in vec(operation(), 0..12)) {
-            let wide = |operation: &&Operation| matches!(operation, Operation::SlotWide(_));
-            let first: Vec<_> = operations.iter().take_while(|operation| !wide(operation)).collect();
-            let element = |operation: &&Operation| {
-                matches!(operation, Operation::Effect(Effect { change: Change::Element { .. }, .. }))
-            };
-            let expected = Outline {
-                operations: first.len(),
-                elements: first.iter().any(element),
-                slot_wide: first.len() < operations.len(),
-            };
-            prop_assert_eq!(outline(&encode(&operations)), Ok(expected));
-        }
-
-        #[test]
-        fn any_bytes_end_in_operations_or_an_error(mut body in vec(any::<u8>(), 0..200)) {
-            if let Some(first) = body.first_mut() {
-                *first = BODY_FORMAT;
-            }
-            let len = body.len();
-            let _either = outline(&body);
-            if let Ok(reader) = BodyReader::new(Bytes::from(body)) {
-                prop_assert!(reader.take(len + 1).count() <= len);
-            }
-        }
-
-        #[test]
-        fn damaged_bodies_never_panic(operations in vec(operation(), 1..6), at: usize, to: u8, keep: usize) {
-            let mut body = encode(&operations);
-            let at = 2 + at % (body.len() - 2).max(1);
-            if at < body.len() {
-                body[at] = to;
-            }
-            body.truncate(2 + keep % (body.len() - 1));
-            let reader = BodyReader::new(Bytes::from(body)).unwrap();
-            prop_assert!(reader.count() < 1000);
-        }
-    }
-
-    #[test]
-    fn no_damaged_body_does_harm() {
-        let (mut runner, of) = (TestRunner::deterministic(), vec(operation(), 1..8));
-        let body = |_| encode(&of.new_tree(&mut runner).expect("nothing is left out").current());
-        let valid: Vec<Vec<u8>> = (0..100).map(body).collect();
-        damaged(&valid, |body| {
-            let _either = outline(body);
-            if let Ok(reader) = BodyReader::new(Bytes::copy_from_slice(body)) {
-                assert!(reader.count() <= body.len());
-            }
-        });
-    }
-
-    #[test]
-    fn a_small_write_is_small() {
-        let effect = Effect {
-            table: TableId(0),
-            slot: Slot(12182),
-            name: Blob::from("foo"),
-            change: Change::Put(Row::string(Bytes::from_static(b"bar"))),
-            existed: None,
-        };
-        let one = encode(&[Operation::Effect(effect.clone())]);
-        assert_eq!(one.len(), 2 + 1 + 1 + 2 + 4 + 1 + 4 + 3);
-        let two = encode(&[Operation::Effect(effect.clone()), Operation::Effect(effect)]);
-        assert_eq!(two.len() - one.len(), 1 + 1 + 4 + 3, "the key is not said twice");
-    }
-
-    #[test]
-    fn a_name_that_no_key_can_have_is_refused() {
-        for (len, is_valid) in [(NAME_MAX_BYTES, true), (NAME_MAX_BYTES + 1, false)] {
-            let (table, slot, name) = (TableId(0), Slot(0), Bytes::from(vec![b'n'; len]).into());
-            let effect = Effect { table, slot, name, change: Change::Delete, existed: None };
-            let body = encode(&[Operation::Effect(effect)]);
-            assert_eq!(BodyReader::new(body.into()).unwrap().all(|read| read.is_ok()), is_valid, "{len}");
-        }
-    }
-
-    #[test]
-    fn strangers_are_refused() {
-        for body in [&[][..], &[1], &[2, 1]] {
-            assert!(BodyReader::new(Bytes::copy_from_slice(body)).is_err(), "{body:?}");
-        }
-        for operation in [
-            &[0][..],
-            &[9],
-            &[OP_SWAP_SLOTS, 0, 1, 0],
-            &[OP_FLUSH | SAME_KEY],
-            &[OP_DELETE | SAME_KEY],
-            &[OP_DELETE | EXISTED],
-        ] {
-            let body = [&[BODY_FORMAT, 1], operation].concat();
-            let read: Vec<_> = BodyReader::new(Bytes::from(body)).unwrap().collect();
-            assert!(matches!(read[..], [Err(_)]), "{operation:?}");
-        }
-    }
-}
+mod tests;

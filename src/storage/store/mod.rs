@@ -35,6 +35,9 @@ mod merged;
 mod name_tables;
 mod open_db;
 mod options;
+/// Internal.
+#[doc(hidden)]
+pub mod patch;
 mod piece_family;
 mod pins;
 mod reader;

@@ -12,6 +12,7 @@ use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 use haypile_tests::redis_data::run_all;
 use haypile_tests::redis_data::today::assert_same;
+use haypile_tests::small_changes;
 use std::collections::BTreeSet;
 use std::fs;
 use std::thread::sleep;
@@ -70,6 +71,26 @@ fn a_flush_and_a_removed_table_are_undone_in_the_running_cluster() {
     await_archived(&place);
     let (said, _) = haypile(&format!("backup verify {place}"));
     assert!(said.contains("with 300 keys"), "{said}");
+}
+
+#[test]
+fn patches_are_restored_over_the_base_and_over_earlier_records() {
+    let (cluster, (_dir, place)) = (super::one_node(), location());
+    let mut client = cluster.nodes[0].client();
+    small_changes::make_all(&mut client);
+    cluster.must(&format!("config set cluster_archive {place} cluster_archive_seconds 1"));
+    await_archived(&place);
+    small_changes::change_all(&mut client, 10..14);
+    assert_eq!(client.ask("COPY hash copy"), Value::Int(1));
+    assert_eq!(client.ask("HINCRBY copy visits 1"), Value::Int(5));
+    let (expected, at) = (contents(&cluster.nodes[0], 0), await_archived(&place));
+    let patches = lines_with("\"op\":\"patch\"", &place);
+    assert!(
+        patches.iter().any(|line| line["operations"][0]["steps"].to_string().contains("line10")),
+        "{patches:?}"
+    );
+    let back = restore_table(&cluster, &format!("{place} --at {at} --table 0 --as back"));
+    assert_same(&expected, &contents(&cluster.nodes[0], back));
 }
 
 #[test]

@@ -49,6 +49,14 @@ fn elements_of(entry: &Entry<'_>) -> [(Sub, Bytes); 2] {
     [(names::sub(entry.member), Bytes::copy_from_slice(&entry.score)), (entry.sub(), Bytes::new())]
 }
 
+fn is_of_pages(change: &Change) -> bool {
+    match change {
+        Change::Put(row) => row.has_pages(),
+        Change::Element { sub, .. } => sub.first() == Some(&PAGE_TAG),
+        Change::Delete => false,
+    }
+}
+
 /// The operations of a record as they are without pages, except for those on counted buckets.
 pub fn without_pages(origin: Origin, operations: Vec<Operation>) -> Result<Vec<Operation>, Stop> {
     // A member that gets another score keeps its element by name.
@@ -63,9 +71,14 @@ pub fn without_pages(origin: Origin, operations: Vec<Operation>) -> Result<Vec<O
     }
     let mut all = Vec::with_capacity(operations.len());
     for operation in operations {
-        let Operation::Effect(effect) = operation else {
-            all.push(operation);
-            continue;
+        let effect = match operation {
+            Operation::Effect(effect) => effect,
+            // The bytes of a page or of the index are dropped below, so it does not matter that they are a patch.
+            Operation::Patch(effect) if is_of_pages(&effect.change) => effect,
+            other => {
+                all.push(other);
+                continue;
+            }
         };
         let Effect { table, slot, name, change, existed } = effect;
         let mut push =

@@ -13,6 +13,7 @@ mod rdb;
 mod stream;
 
 use self::backlogs::Backlogs;
+use crate::common::whole_values::WholeValues;
 use crate::primary::context::PrimaryContext;
 use crate::primary::failed_disk::REFUSAL;
 use haypile_base::limits::REPLICA_TICK;
@@ -52,6 +53,7 @@ pub fn attach(
 ) {
     let (context, backlogs) = (context.clone(), backlogs.clone());
     tokio::task::spawn_local(async move {
+        let _whole = WholeValues::needed();
         // A Redis reconnects at once. Its last link may not have seen its own end yet, and still has the stream.
         if peer.resumes.as_ref().is_some_and(|(id, _)| !backlogs.has(id)) {
             sleep(REPLICA_TICK).await;

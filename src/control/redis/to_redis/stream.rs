@@ -249,7 +249,7 @@ impl Stream {
         let indexes: FxHashMap<_, _> =
             merged.touches.iter().map(|touch| ((touch.table, touch.slot), touch.index)).collect();
         operations.retain(|operation| match operation {
-            Operation::Effect(effect) => {
+            Operation::Effect(effect) | Operation::Patch(effect) => {
                 indexes.contains_key(&(effect.table, effect.slot))
                     && !is_record(&effect.name)
                     && !self.is_known(cores, effect, &merged.at)
@@ -406,7 +406,7 @@ impl Stream {
 /// The last version that a record writes of each key with elements.
 fn written_versions(operations: &[Operation]) -> FxHashMap<(TableId, Blob), Version> {
     let written = |operation: &Operation| {
-        let Operation::Effect(effect) = operation else { return None };
+        let (Operation::Effect(effect) | Operation::Patch(effect)) = operation else { return None };
         let version = match &effect.change {
             Change::Put(row) => row.version()?,
             Change::Element { version, .. } => *version,

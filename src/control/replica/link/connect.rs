@@ -2,6 +2,7 @@
 
 use crate::common::cores::Cores;
 use crate::common::earlier_releases::end_automatic_paging;
+use crate::common::whole_values::end_automatic_patching;
 use crate::redis::from_redis;
 use haypile_io::peer::PeerNode;
 use haypile_io::tls::socket::Socket;
@@ -40,17 +41,18 @@ pub(super) async fn request_replication(
 ) -> Attempt {
     let mut primary = PeerNode::connect(&cores.config(), host, port).await?;
     let info = primary.ask(&["INFO", "replication"]).await?;
-    // An error says nothing about pages.
-    let lacks_pages = info.as_ref().is_ok_and(|info| !info.lines().any(|line| line == "sorted_set_pages:1"));
+    // An error says nothing about pages and patches.
+    let lacks = |field: &str| info.as_ref().is_ok_and(|info| !info.lines().any(|line| line == field));
+    let (lacks_pages, lacks_patches) = (lacks("sorted_set_pages:1"), lacks("binlog_patches:1"));
     let has_written = info.is_ok_and(|info| !info.lines().any(|line| line == "master_repl_offset:0"));
     let (config, protocol) = (cores.config(), PROTOCOL.to_string());
     let (own, ip) = (Subscriber::Node { port: config.replica_port() }.word(), &config.replica_announce_ip);
     let mut words = vec!["HAYPILE-FOLLOW", &protocol, &own, ip, "together"];
     words.extend(wants_side_messages.then_some("news"));
     let newer: &[&str] = if cores.published.is_loading() {
-        &["pages", KEEPS_UNPREPARED, RECOVERS]
+        &["pages", "patches", KEEPS_UNPREPARED, RECOVERS]
     } else {
-        &["pages", KEEPS_UNPREPARED]
+        &["pages", "patches", KEEPS_UNPREPARED]
     };
     let mut said = primary.ask(&[&words[..], newer].concat()).await?;
     if said.as_ref().is_err_and(|why| why == "ERR syntax error") {
@@ -67,6 +69,9 @@ pub(super) async fn request_replication(
     })?;
     if lacks_pages {
         end_automatic_paging(&cores.node, "the primary does not use them").await;
+    }
+    if lacks_patches && cores.node.cluster.is_none() {
+        end_automatic_patching(&cores.node, "the primary does not use them").await;
     }
     let (stream, first) = primary.into_parts();
     Ok(Greeted { stream, first, has_written })

@@ -10,9 +10,11 @@
 use super::{Awaits, HAS_FEWER, PrimaryLink, TaskResult};
 use crate::common::blocking::blocking;
 use crate::common::latches;
+use crate::common::snapshot::snapshot;
 use crate::primary::audit;
 use crate::replica::dropped::{self, Log, SavedTails};
 use crate::replica::incomplete::Accepted;
+use crate::replica::patched_values::Snapshots;
 use haypile_base::clock::now_ms;
 use haypile_base::invariant;
 use haypile_base::node_id::NodeId;
@@ -67,6 +69,10 @@ impl PrimaryLink {
         self.spawn(async move {
             let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
             let must_know = !may_replace && cores.has_keys(tables).await;
+            let mut snapshots = Snapshots::new();
+            for log in &logs {
+                snapshots.insert(log.shard, snapshot(&cores, log.shard).await);
+            }
             let save = move || {
                 let tails = dropped::find_with(slots, &logs, &openings)?;
                 let unrelated = tails.unrelated_slots();
@@ -76,7 +82,7 @@ impl PrimaryLink {
                     );
                     return Ok((Event::Stranger { why }, None));
                 }
-                let saved = dropped.save(&primary, tails, &logs, now_ms())?;
+                let saved = dropped.save_with(&primary, tails, (&logs, &snapshots), now_ms())?;
                 log_saved(&saved);
                 audit::log_truncated(&saved.tails);
                 sometimes!(DroppedRecordsSaved, saved.records > 0);

@@ -267,6 +267,9 @@ pub enum Replicated {
     },
     /// A record or copy does not fit the shard's state. What followed it in the same message was not done either.
     Refused(String),
+    /// Internal: the shard lacks the base of a patch in this slot, which must be copied. Later records are dropped.
+    #[doc(hidden)]
+    LacksBase(TableId, Slot),
     /// All earlier requests are done, and this node's records are of this new term.
     TermBegun(u64),
     /// The first record of this node's term as the primary is in the log, at or before `own`.

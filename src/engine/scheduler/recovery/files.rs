@@ -9,6 +9,7 @@ use haypile_base::invariant;
 use haypile_base::limits::MemoryBudget;
 use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
+use haypile_storage::store::effects::Operation;
 use haypile_storage::store::{Ingested, Repairs, Store, StoreError, WriteError};
 use std::sync::Arc;
 
@@ -65,13 +66,28 @@ pub(super) fn write_replayed(
             Ingested::Later { files, .. } if files.have_met_damage() => files,
             Ingested::Later { .. } => return Err("no space left on the disk for what the log has".into()),
         };
-        let damaged = Repairs::of(&data.store).take_damaged()?;
-        if damaged.is_empty() {
-            return Err("RocksDB reports damage, but the store's files have none".into());
-        }
-        data.store = Repairs::of(&data.store).repair(damaged)?;
+        replace_damaged_files(data)?;
     };
     data.note_flushed(position, name_tables);
+    Ok(())
+}
+
+/// Turns patches into effects. One whose base is damaged stays, and its key then counts as lost.
+pub(super) fn resolve_patches(data: &mut Data, operations: &mut [Operation]) -> Result<(), ReplayError> {
+    loop {
+        match data.resolve_replayed(operations) {
+            Err(error) if error.is_damage() => replace_damaged_files(data)?,
+            resolved => return Ok(resolved?),
+        }
+    }
+}
+
+fn replace_damaged_files(data: &mut Data) -> Result<(), ReplayError> {
+    let damaged = Repairs::of(&data.store).take_damaged()?;
+    if damaged.is_empty() {
+        return Err("RocksDB reports damage, but the store's files have none".into());
+    }
+    data.store = Repairs::of(&data.store).repair(damaged)?;
     Ok(())
 }
 

@@ -1,11 +1,11 @@
 //! Completes a transaction of a primary's records that a crash has interrupted.
 
+use super::files::{ReplayError, resolve_patches};
 use crate::scheduler::replicated_body;
 use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{Lsn, Touch};
-use haypile_storage::store::effects::BodyError;
 
 /// Logs the records of the commit record's `body` that this shard lacks, with their positions. `number` is that of the
 /// missing participant record, which must follow. Returns false if there are none.
@@ -15,7 +15,7 @@ pub(super) fn complete_share(
     number: u64,
     body: Bytes,
     now_ms: u64,
-) -> Result<bool, BodyError> {
+) -> Result<bool, ReplayError> {
     let mut has_begun = false;
     for (touches, body) in replicated_body::decode(body, shard.id)? {
         let is_next = |touch: &Touch| shard.data.slots.get(touch.table, touch.slot).next_index == touch.index;
@@ -24,7 +24,9 @@ pub(super) fn complete_share(
                 // The log may already have the participant record that opens the share. A duplicate does no harm.
                 shard.log_bound_of_share(commit, number - 1, now_ms);
             }
-            shard.join_replicated(&touches, &body, now_ms)?;
+            let mut operations = shard.decode_replicated(&body)?;
+            resolve_patches(&mut shard.data, &mut operations)?;
+            shard.join_replicated(&touches, &body, &operations, now_ms);
         }
     }
     Ok(has_begun)

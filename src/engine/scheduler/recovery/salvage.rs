@@ -105,7 +105,7 @@ impl Sieve {
         // A swap of tables lets indexes jump, and no operation on slots names its keys.
         let hides_losses = |operation: &Operation| match operation {
             Operation::SlotWide(wide) => !stays || matches!(wide, SlotWide::SwapTables { .. }),
-            Operation::Effect(_) => false,
+            Operation::Effect(_) | Operation::Patch(_) => false,
         };
         self.lost_touches.take_if(|_| operations.iter().any(hides_losses));
         if stays {
@@ -135,10 +135,10 @@ impl Outcome {
     fn note_keys(&mut self, operations: &[Operation], is_meant: impl Fn(Slot) -> bool) {
         for operation in operations {
             match operation {
-                Operation::Effect(effect) if is_meant(effect.slot) => {
+                Operation::Effect(effect) | Operation::Patch(effect) if is_meant(effect.slot) => {
                     self.keys.insert((effect.table, Bytes::copy_from_slice(&effect.name)));
                 }
-                Operation::Effect(_) => {}
+                Operation::Effect(_) | Operation::Patch(_) => {}
                 Operation::SlotWide(_) => self.slots = None,
             }
         }

@@ -3,9 +3,10 @@
 //! The records keep their positions, so they are logged as they are, between two empty participant records. The commit
 //! record before them has the copies from which recovery logs those that a crash has kept from their shard.
 
+use super::bases::Resolved;
 use super::failed::NO_SPACE;
 use super::space::{may_append, takes_though_full};
-use super::{ShardReplication, answer, continues, message};
+use super::{ShardReplication, answer, message};
 use crate::scheduler::context::Context;
 use crate::scheduler::local::{LocalShard, OpenShare};
 use crate::scheduler::messages::{LinkId, Replicate, Replicated};
@@ -65,15 +66,29 @@ impl ShardReplication {
             && local.large_commits.is_empty()
             && let Some(mut open) = local.open_share.take_if(|_| local.shard.may_write(WriteKind::Share))
         {
-            moved = true;
-            let Some(batch) = open.share.batches.pop_front().filter(|_| open.refused.is_none()) else {
+            if open.share.batches.is_empty() || open.refused.is_some() {
+                moved = true;
                 end_share(open, local, context);
                 continue;
-            };
-            *budget = budget.saturating_sub(batch.body.len() + 1);
-            let continues = continues(&local.shard, &batch);
+            }
+            let (link, resolved) =
+                (open.share.link, self.resolve_next(&open.share.batches, &mut local.shard, context));
+            match &resolved {
+                // The transaction has committed, so the record is logged, and the key stays lost. Healing that is under way
+                // would not know of the change.
+                Ok(Resolved::Partly(operations)) if !local.upkeep.sealing.is_in_repair() => {
+                    self.ask_for_copy(local.shard.id, link, operations, context);
+                }
+                Ok(Resolved::Partly(_) | Resolved::Unreadable(_) | Resolved::Waits) => {
+                    local.open_share = Some(open);
+                    break;
+                }
+                _ => {}
+            }
+            moved = true;
+            let batch = open.share.batches.pop_front().expect("it is the one that was resolved");
             open.refused =
-                continues.and_then(|()| self.log_batch(open.share.link, batch, true, local, context)).err();
+                resolved.and_then(|of| self.log_batch(link, (batch, of), true, budget, local, context)).err();
             local.open_share = Some(open);
         }
         moved

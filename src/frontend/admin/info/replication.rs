@@ -75,6 +75,7 @@ pub(super) fn lines(figures: &Figures<'_>, lines: &mut Lines) {
     lines.field("rewound_slots", status.rewound_slots);
     lines.field("rewound_keys", status.rewound_keys);
     lines.field("sorted_set_pages", u8::from(paging::now() == Paging::On));
+    lines.field("binlog_patches", u8::from(haypile_base::patching::with_conditions(|of| of.is_willing())));
     pikas_position(figures, &status, lines);
 }
 

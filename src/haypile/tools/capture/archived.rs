@@ -2,6 +2,7 @@
 
 use super::line::{self, Shown};
 use super::stored::print_record;
+use super::values::Values;
 use super::{Options, is_broken_pipe};
 use crate::cluster_backup::moment::each_record;
 use crate::cluster_backup::repository::Repository;
@@ -37,7 +38,7 @@ fn of_cluster(out: &mut dyn Write, repository: &Repository, options: &Options) -
                 .into(),
         );
     }
-    let since_ms = options.since.unwrap_or(0);
+    let (since_ms, mut values) = (options.since.unwrap_or(0), Values::default());
     each_record(repository, (since_ms, options.until.unwrap_or(u64::MAX)), |record, before_ms| {
         let touches = [Touch {
             table: record.slot.0,
@@ -45,6 +46,7 @@ fn of_cluster(out: &mut dyn Write, repository: &Repository, options: &Options) -
             index: record.at.index,
             term: record.at.term,
         }];
+        let body = values.expand(record.body)?;
         // The moments have decided whether it is in the period, since its node's clock may be wrong.
         if !options.holds(since_ms, &touches) {
             return Ok(());
@@ -54,7 +56,7 @@ fn of_cluster(out: &mut dyn Write, repository: &Repository, options: &Options) -
             lsn: Lsn::ZERO,
             time_ms: record.time_ms,
             touches: &touches,
-            body: record.body,
+            body,
             frame: None,
         };
         let mut line = line::record(&record, options.shown_bytes())?;
@@ -85,10 +87,10 @@ fn of_node(out: &mut dyn Write, place: &str, options: &Options) -> Result<(), Fa
         for shard in
             (0..archive.shards()).filter(|shard| options.shard.is_none_or(|only| only == *shard)).map(ShardId)
         {
-            let mut printed = Ok(());
+            let (mut printed, mut values) = (Ok(()), Values::default());
             let mut print = |record: &Record<'_>| {
                 if record.lsn >= from {
-                    printed = print_record(out, shard, record, options);
+                    printed = print_record(out, shard, record, options, &mut values);
                 }
                 printed.is_ok()
             };

@@ -3,6 +3,7 @@
 //! Must not know how they were found, or anything about logs.
 
 use super::line::{self, Shown};
+use super::values::Values;
 use super::{Options, is_broken_pipe};
 use crate::failure::failed;
 use haypile_base::limits::{REPLICA_MESSAGE_MAX_BYTES, REPLICA_READ_BYTES};
@@ -43,7 +44,7 @@ fn print_records(
         return Err("not a file of dropped records that this version knows".into());
     }
     let mut decoder = Decoder::new(REPLICA_MESSAGE_MAX_BYTES);
-    let mut bytes = vec![0; REPLICA_READ_BYTES];
+    let (mut bytes, mut values) = (vec![0; REPLICA_READ_BYTES], Values::default());
     loop {
         let filled = file.read(&mut bytes)?;
         if filled == 0 {
@@ -55,11 +56,11 @@ fn print_records(
             let Message::Record(record) = message else {
                 return Err("it contains something else than records".into());
             };
+            let body = values.expand(record.body)?;
             let chosen = options.shard.is_none_or(|shard| shard == record.stream.0) && record.lsn >= from;
             if chosen && options.holds(record.time_ms, &record.touches) {
                 let (shard, lsn, time_ms) = (record.stream, record.lsn, record.time_ms);
-                let shown =
-                    Shown { shard, lsn, time_ms, touches: &record.touches, body: record.body, frame: None };
+                let shown = Shown { shard, lsn, time_ms, touches: &record.touches, body, frame: None };
                 writeln!(out, "{}", line::record(&shown, options.shown_bytes())?)?;
             }
         }

@@ -14,8 +14,8 @@ use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{BodyError, BodyReader, Operation, SlotWide};
 use haypile_storage::store::row::{Body, Extra, PAGE_TAG, Row};
 use haypile_storage::store::transaction_records::is_record;
-use haypile_storage::store::tx::Change;
-use haypile_storage::store::{Entry, EntryParts};
+use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::{Entry, EntryParts, patch};
 use serde_json::{Map, Value, json};
 
 const BAD_PAGE: &str = "a page of a sorted set cannot be read";
@@ -210,6 +210,7 @@ fn operation_json(operation: &Operation, value_bytes: usize) -> Value {
             }
             Value::Object(json)
         }
+        Operation::Patch(effect) => patch_json(effect, value_bytes),
         Operation::SlotWide(SlotWide::Flush { table, slots }) => {
             let slots = slots.iter().map(|range| json!([range.first.0, range.last.0]));
             json!({"op": "flush", "table": table.0, "slots": slots.collect::<Vec<_>>()})
@@ -222,6 +223,29 @@ fn operation_json(operation: &Operation, value_bytes: usize) -> Value {
             "op": "adopt", "table": table.0, "slot": slot.0, "index": adopted.index, "term": adopted.term,
         }),
     }
+}
+
+/// Whether the line of a record lacks a value.
+pub fn has_patches(line: &Value) -> bool {
+    line["operations"].as_array().is_some_and(|all| all.iter().any(|of| of.get("steps").is_some()))
+}
+
+/// A patch whose base was not seen: the fields of its effect, with steps in place of the value.
+fn patch_json(effect: &Effect, value_bytes: usize) -> Value {
+    let steps =
+        patch::value(effect).and_then(patch::steps).expect("a body with a malformed patch is refused");
+    let step_json = |patch::Step { inserted, copied }| {
+        let mut json = Map::from_iter([("copy".into(), json!([copied.start, copied.end]))]);
+        bytes_json(&mut json, "insert", inserted, value_bytes);
+        Value::Object(json)
+    };
+    let mut json = operation_json(&Operation::Effect(patch::with_value(effect, Bytes::new())), value_bytes);
+    json["op"] = json!(if matches!(effect.change, Change::Put(_)) { "patch" } else { "patch_element" });
+    json["steps"] = steps.into_iter().map(step_json).collect();
+    json.as_object_mut()
+        .into_iter()
+        .for_each(|fields| fields.retain(|name, _| name != "value" && name != "header"));
+    json
 }
 
 fn row_json(json: &mut Map<String, Value>, row: &Row, value_bytes: usize) {

@@ -38,10 +38,24 @@ pub(crate) fn identity() -> Identity {
 impl Link {
     /// Connects, logs in, and sends HAYPILE-FOLLOW.
     pub fn connect(server: &Server, peer: Subscriber) -> Result<Link, Failure> {
+        Link::connect_with(server, peer, &[])
+    }
+
+    /// The same with option words.
+    pub(crate) fn connect_with(server: &Server, peer: Subscriber, options: &[&str]) -> Result<Link, Failure> {
         let stream = server.connect()?;
         stream.tcp().set_read_timeout(Some(ANSWER_WAIT))?;
         stream.tcp().set_write_timeout(Some(SEND_WAIT))?;
-        ask_for_status(&stream, &["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &peer.word()])?;
+        let words = ["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &peer.word(), ""];
+        match ask_for_status(&stream, &[&words[..if options.is_empty() { 3 } else { 4 }], options].concat()) {
+            // The first releases know no further words.
+            Err(Failure::Refused(why))
+                if why.starts_with("ERR syntax") || why.starts_with("ERR wrong number") =>
+            {
+                ask_for_status(&stream, &words[..3])?
+            }
+            answer => answer?,
+        };
         stream.tcp().set_read_timeout(Some(REPLICA_TICK))?;
         let (decoder, encoder) = (Decoder::new(REPLICA_MESSAGE_MAX_BYTES), Encoder::default());
         Ok(Link { stream, decoder, encoder, read: vec![0; READ_BYTES] })

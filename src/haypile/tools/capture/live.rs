@@ -7,6 +7,7 @@ use super::line::{self, Shown};
 use super::link::{Link, identity};
 use super::output::Output;
 use super::state::{self, Selection};
+use super::values::Values;
 use super::{Options, is_broken_pipe};
 use crate::failure::failed_with;
 use crate::tools::migrate::export::is_sharded;
@@ -96,6 +97,7 @@ struct Capture<'o> {
     begun: bool,
     is_up: bool,
     complaint: Option<String>,
+    values: Values,
 }
 
 impl<'o> Capture<'o> {
@@ -130,6 +132,7 @@ impl<'o> Capture<'o> {
             time_ms: 0,
             is_up: false,
             complaint: None,
+            values: Values::default(),
         })
     }
 
@@ -256,7 +259,8 @@ impl<'o> Capture<'o> {
 
     fn connect(&mut self) -> Result<Event, End> {
         let peer = Subscriber::Capture(self.copies());
-        match Link::connect(self.address, peer) {
+        // A capture that takes copies gets one instead of a patch, whose base it may not have seen.
+        match Link::connect_with(self.address, peer, if peer.positions_only() { &["patches"] } else { &[] }) {
             Ok(link) => {
                 self.link = Some(link);
                 Ok(Event::Connected)
@@ -274,9 +278,17 @@ impl<'o> Capture<'o> {
     fn print_record(&mut self, batch: ShardBatch) -> Result<(), End> {
         let ShardBatch { stream, lsn, touches, body, .. } = batch;
         let lsn = Lsn(lsn);
+        let failed = |error| End::Failed(format!("record {} of shard {}: {error}", lsn.0, stream.0));
+        let body = if self.options.snapshot { body } else { self.values.expand(body).map_err(failed)? };
         let shown = Shown { shard: stream, lsn, time_ms: self.time_ms, touches: &touches, body, frame: None };
-        let line = line::record(&shown, self.value_bytes())
-            .map_err(|error| End::Failed(format!("record {} of shard {}: {error}", lsn.0, stream.0)))?;
+        let line = line::record(&shown, self.value_bytes()).map_err(failed)?;
+        if line::has_patches(&line) {
+            return Err(End::Gap(format!(
+                "record {} of shard {} of {} has only a patch of a value that this capture has not seen. --snapshot \
+                 prints what its slot holds instead. With binlog_patches = no, a node logs whole values",
+                lsn.0, stream.0, self.address
+            )));
+        }
         self.out.line(&line).map_err(output_failed)?;
         self.note_printed();
         self.unflushed.push((stream, lsn));

@@ -12,6 +12,7 @@ mod live;
 mod output;
 mod state;
 mod stored;
+mod values;
 
 use crate::failure::failed_with;
 use crate::tools::backup::restore::is_archive;

@@ -3,6 +3,7 @@
 //! Must not know running nodes.
 
 use super::line::{self, Frame, Shown};
+use super::values::Values;
 use super::{Options, dropped, is_broken_pipe};
 use crate::failure::{after_output, failed_with};
 use crate::server::datadir::DataDir;
@@ -67,7 +68,8 @@ fn print_shard(
     let head =
         Inspected::open(&dir.shard(shard.0).join("db")).and_then(|store| store.head(dir.identity.shards));
     let persisted = head.map_or(Lsn::ZERO, |head| Lsn(head.persisted_lsn));
-    let mut print = |record: &Record<'_>| print_record(out, shard, record, wanted);
+    let mut values = Values::default();
+    let mut print = |record: &Record<'_>| print_record(out, shard, record, wanted, &mut values);
     let resume = check::log::all_from(from.max(oldest), persisted);
     let found = binlog::examine(&RealDisk, &options, resume, None, &mut print)?;
     check::log::lost_end(found.last, persisted).map_or(Ok(()), |why| Err(why.into()))
@@ -78,7 +80,9 @@ pub(super) fn print_record(
     shard: ShardId,
     record: &Record<'_>,
     wanted: &Options,
+    values: &mut Values,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let body = values.expand(Bytes::copy_from_slice(record.body))?;
     if wanted.holds(record.time_ms, record.touches) {
         let frame = Frame { term: record.term, first: record.first, txn: record.txn };
         let shown = Shown {
@@ -86,7 +90,7 @@ pub(super) fn print_record(
             lsn: record.lsn,
             time_ms: record.time_ms,
             touches: record.touches,
-            body: Bytes::copy_from_slice(record.body),
+            body,
             frame: Some(frame),
         };
         let line = line::record(&shown, wanted.shown_bytes())?;

@@ -323,7 +323,8 @@ fn held_bytes(batch: &ShardBatch) -> usize {
 fn check_body(batch: &ShardBatch, slots: u16) -> Result<(), String> {
     for operation in BodyReader::new(batch.body.clone()).map_err(|error| error.to_string())? {
         let operation = operation.map_err(|error| error.to_string())?;
-        if matches!(&operation, Operation::Effect(effect) if effect.slot.0 >= slots) {
+        if matches!(&operation, Operation::Effect(effect) | Operation::Patch(effect) if effect.slot.0 >= slots)
+        {
             return Err("it writes a slot that cannot exist".into());
         }
     }

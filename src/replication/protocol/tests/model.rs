@@ -125,7 +125,9 @@ impl Shard {
         };
         for operation in operations {
             match operation {
-                Operation::Effect(effect) => slots.push((effect.table, effect.slot)),
+                Operation::Effect(effect) | Operation::Patch(effect) => {
+                    slots.push((effect.table, effect.slot))
+                }
                 Operation::SlotWide(SlotWide::Flush { table, slots: ranges }) => {
                     let hit = |slot: &Slot| ranges.iter().any(|range| range.holds(*slot));
                     slots
@@ -161,10 +163,7 @@ impl Shard {
         let mut body = Vec::new();
         let mut writer = BodyWriter::new(&mut body, Origin::STRING);
         for operation in own.iter().chain(others) {
-            match operation {
-                Operation::Effect(effect) => writer.effect(effect),
-                Operation::SlotWide(wide) => writer.slot_wide(wide),
-            }
+            writer.operation(operation);
         }
         self.last = Lsn(self.last.0 + 1 + skip);
         let logged = LogRecord { lsn: self.last, time_ms: now, touches, txn, body: body.into() };
@@ -195,7 +194,9 @@ impl Shard {
             let touched =
                 |table, slot| batch.touches.iter().any(|touch| (touch.table, touch.slot) == (table, slot));
             match operation {
-                Operation::Effect(effect) => assert!(touched(effect.table, effect.slot)),
+                Operation::Effect(effect) | Operation::Patch(effect) => {
+                    assert!(touched(effect.table, effect.slot))
+                }
                 Operation::SlotWide(SlotWide::Flush { table, slots }) => {
                     assert!(
                         slots.iter().all(|range| touched(*table, range.first) && touched(*table, range.last))
@@ -344,7 +345,7 @@ fn own_operations(entry: &Entry, range: SlotRange) -> Vec<Operation> {
     for operation in BodyReader::new(entry.logged.body.clone()).unwrap() {
         let operation = operation.unwrap();
         let own = match &operation {
-            Operation::Effect(effect) => range.holds(effect.slot),
+            Operation::Effect(effect) | Operation::Patch(effect) => range.holds(effect.slot),
             Operation::SlotWide(SlotWide::Flush { slots, .. }) => {
                 slots.iter().any(|of| range.holds(of.first))
             }
@@ -365,6 +366,7 @@ fn show(state: &mut State, entry: &Entry, operations: &[Operation]) {
     }
     for operation in operations {
         match operation {
+            Operation::Patch(_) => panic!("only short strings are written"),
             Operation::Effect(effect) => {
                 let data = state.entry((effect.table, effect.slot)).or_default();
                 match &effect.change {

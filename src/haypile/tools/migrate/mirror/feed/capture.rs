@@ -5,7 +5,7 @@ use crate::tools::capture::link::{Link, identity};
 use dial::access::Server;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::TableSlots;
-use haypile_replication::protocol::handshake::{CaptureMode, Subscriber};
+use haypile_replication::protocol::handshake::{CaptureMode, Subscriber, TEMPORARY};
 use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status;
 use haypile_storage::binlog::Lsn;
@@ -42,8 +42,12 @@ struct Capture {
 impl Capture {
     /// Returns when the streams of all shards have begun.
     fn open(server: &Server, slots: TableSlots) -> Result<Capture, String> {
-        let link = Link::connect(server, Subscriber::Capture(CaptureMode::PositionsOfAll))
-            .map_err(|why| why.to_string())?;
+        let link = Link::connect_with(
+            server,
+            Subscriber::Capture(CaptureMode::PositionsOfAll),
+            &["patches", TEMPORARY],
+        )
+        .map_err(|why| why.to_string())?;
         let own = identity();
         let machine = Replica::new(Settings { own, slots: Some(slots), timeout_ms: TIMEOUT_MS, seed: 0 });
         let mut capture = Capture {

@@ -32,12 +32,13 @@ pub fn effects(body: Bytes, is_large: impl Fn(&DbKey) -> bool) -> Result<Vec<Eff
     }
     let mut keys: BTreeMap<DbKey, Vec<Operation>> = BTreeMap::new();
     for operation in reader {
-        let Operation::Effect(effect) = operation.map_err(|why| why.to_string())? else {
+        let operation = operation.map_err(|why| why.to_string())?;
+        let (Operation::Effect(effect) | Operation::Patch(effect)) = &operation else {
             return Ok(vec![Effect::Emptied]);
         };
         if !is_record(&effect.name) {
             let name = DbKey { db: effect.table.0, key: effect.name.to_vec() };
-            keys.entry(name).or_default().push(Operation::Effect(effect));
+            keys.entry(name).or_default().push(operation);
         }
     }
     let of_key = |(name, operations)| {

@@ -1,0 +1,163 @@
+//! Logs a small change of a large value as a patch, and finds the bases of patches. Memory and files always have whole
+//! values, so nothing that reads data knows of patches.
+//!
+//! Replaying a patch twice is harmless, because it applies only to its base. If the files are ahead of a record, its
+//! patch is skipped or repeats the value's history, and either way the last record leaves the last value.
+
+use super::data::Data;
+use super::files_in_memory::known;
+use super::hot::{KnownRow, RowNameRef};
+use super::slot_table::NONE;
+use bytes::Bytes;
+use haypile_base::limits::patches::{PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
+use haypile_base::{buggify, invariant, patching};
+use haypile_storage::store::effects::{BodyWriter, Operation, Origin, encode, origin, resolve_patches};
+use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::{Cached, ElementKey, ElementParts, Generation, StoreError, View, patch};
+
+/// Recovery takes as long to read a base from the disk as to replay this many effects.
+const EFFECTS_PER_READ: usize = 100;
+
+/// Where the base of a patch is stored.
+pub(crate) enum Place {
+    Row(Generation, Bytes),
+    Element(ElementKey),
+}
+
+impl Place {
+    /// May wait for the disk.
+    pub fn read(&self, files: &View<'_>) -> Result<Option<Bytes>, StoreError> {
+        let found = match self {
+            Place::Row(generation, name) => {
+                files.row(*generation, name).map(|row| known(Ok(row)).flatten().and_then(patch::base_of))
+            }
+            Place::Element(key) => files.element(key).map(|element| known(Ok(element)).flatten()),
+        };
+        match found {
+            Err(StoreError::Lost) => Ok(None),
+            found => found,
+        }
+    }
+}
+
+impl Data {
+    fn generation_of(&self, effect: &Effect) -> Generation {
+        self.slots.get(effect.table, effect.slot).incarnation
+    }
+
+    /// The value that an effect replaces, as far as memory knows it. Otherwise, where the files have it.
+    pub(crate) fn base(&mut self, effect: &Effect) -> Result<Option<Bytes>, Place> {
+        let (generation, name) = (self.generation_of(effect), &effect.name[..]);
+        if generation == NONE {
+            return Ok(None);
+        }
+        if let Change::Element { version, sub, .. } = &effect.change {
+            let at = ElementParts { incarnation: generation, name, version: *version, sub };
+            return self.hot.element(at).map_or_else(
+                || {
+                    let key = at.key();
+                    let cached =
+                        self.hot.elements.element(&key).or_else(|| known(self.store.element_cached(&key)));
+                    cached.ok_or(Place::Element(key))
+                },
+                Ok,
+            );
+        }
+        match self.hot.peek(RowNameRef { incarnation: generation, name }) {
+            KnownRow::Row(row) => Ok(patch::base_of(row)),
+            KnownRow::Absent => Ok(None),
+            KnownRow::Unknown => match self.store.row_cached(generation, name) {
+                Ok(Cached::Found(row)) => Ok(patch::base_of(row)),
+                _ => Err(Place::Row(generation, effect.name.to_bytes())),
+            },
+        }
+    }
+
+    /// Whether the log may have a patch for this effect. Recovery could not apply one to a base that the files have lost.
+    fn may_patch(&self, effect: &Effect) -> bool {
+        patching::is_on() && !self.store.lost().meets(self.generation_of(effect))
+    }
+
+    /// Notes that the log gets a patch, which must not be applied yet.
+    fn note_patch(&mut self, effect: &Effect) {
+        let name = RowNameRef { incarnation: self.generation_of(effect), name: &effect.name };
+        if !self.hot.is_in_current_memtable(name, &effect.change) {
+            self.note_unseen(EFFECTS_PER_READ);
+        }
+    }
+
+    /// Encodes the effects of a command before they are applied.
+    #[inline]
+    pub(super) fn encode(&mut self, effects: &[Effect], origin: Origin, body: &mut Vec<u8>) {
+        let (mut body, mut patches) = (BodyWriter::new(body, origin), 0);
+        for (at, effect) in effects.iter().enumerate() {
+            let value = patch::value(effect)
+                .filter(|value| value.len() >= PATCH_MIN_BYTES || buggify!(PatchSmallValue));
+            match value
+                .filter(|_| patches < PATCHES_PER_RECORD_MAX)
+                .and_then(|new| self.patch(&effects[..at], effect, new))
+            {
+                Some(patch) => {
+                    patches += 1;
+                    body.patch(effect, patch.into());
+                }
+                None => body.effect(effect),
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn patch(&mut self, earlier: &[Effect], effect: &Effect, new: &[u8]) -> Option<Vec<u8>> {
+        // A command that has not read the value, such as SET, makes no replica read it either.
+        let has_base = match effect.change {
+            Change::Element { .. } => effect.existed != Some(false),
+            _ => effect.existed == Some(true),
+        };
+        if !has_base || !self.may_patch(effect) {
+            return None;
+        }
+        let earlier = earlier.iter().rfind(|earlier| patch::is_same_place(earlier, effect));
+        let stored = if earlier.is_none() { self.base(effect).ok()? } else { None };
+        let base = earlier.map_or(stored.as_deref(), patch::value)?;
+        // A change capture does not remember small values.
+        let base = Some(base).filter(|base| base.len() >= new.len().min(PATCH_MIN_BYTES) / 2)?;
+        let patch = patch::between(base, new, new.len().max(PATCH_MIN_BYTES) / 2)?;
+        invariant!(
+            patch::apply(base, &patch).is_some_and(|patched| patched == new),
+            "a patch gives its value"
+        );
+        self.note_patch(effect);
+        Some(patch)
+    }
+
+    /// A primary's record without its patches, if this node's log must not have them and `may_grow`. `operations` are
+    /// those of `body` with the patches applied.
+    pub(super) fn encode_replicated(
+        &mut self,
+        body: &[u8],
+        operations: &[Operation],
+        may_grow: bool,
+    ) -> Option<Vec<u8>> {
+        let effects = || {
+            operations
+                .iter()
+                .filter_map(|of| if let Operation::Effect(effect) = of { Some(effect) } else { None })
+        };
+        if may_grow && !effects().all(|effect| self.may_patch(effect)) {
+            return Some(encode(origin(body)?, operations));
+        }
+        effects()
+            .filter(|effect| patch::value(effect).is_some_and(|of| of.len() >= PATCH_MIN_BYTES))
+            .for_each(|effect| self.note_patch(effect));
+        None
+    }
+
+    /// Turns the patches of a record that recovery replays into effects, and waits for the disk to do so.
+    pub(crate) fn resolve_replayed(&mut self, operations: &mut [Operation]) -> Result<(), StoreError> {
+        let stored = |effect: &Effect| {
+            self.note_patch(effect);
+            self.base(effect).or_else(|place| place.read(&self.store.reader().view()))
+        };
+        resolve_patches(operations, stored).map(drop)
+    }
+}
