@@ -1,5 +1,6 @@
 //! Chooses where a node's files are damaged, and waits until it has got over that.
 
+use crate::case::{Case, Event, Fault};
 use crate::machines::{machine_of, order};
 use crate::route::ask;
 use haypile_tests::harness::Server;
@@ -59,4 +60,13 @@ pub fn scrub(node: &Server) -> Result<(), String> {
         }
     }
     Err(status.to_string())
+}
+
+/// A replica copies a slot in which it cannot apply a patch, and that would hide copies that have diverged. `lacks_base`:
+/// the event during which that was first logged, and the line.
+pub fn check_bases(case: &Case, lacks_base: Option<(usize, String)>) -> Option<String> {
+    let (event, line) = lacks_base?;
+    let is_damage = |event: &Event| matches!(event, Event::Fault(Fault::Damage(..)));
+    (!case.events.iter().take(event + 1).any(is_damage))
+        .then(|| format!("a replica lacks the base of a patch\n{line}"))
 }

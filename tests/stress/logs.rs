@@ -22,6 +22,8 @@ pub struct Logs {
     pub copied: Option<(usize, String)>,
     /// The event during which a node has first given up the files of a shard.
     pub set_aside: Option<usize>,
+    /// For `damage::check_bases`.
+    pub lacks_base: Option<(usize, String)>,
     /// By node.
     bytes_read: BTreeMap<usize, u64>,
     /// By the subject of `agreed!`: its value, and the node that has logged it first.
@@ -55,6 +57,9 @@ impl Logs {
             self.acknowledged.note(line, node, event);
             if age::is_copied(line) {
                 self.copied.get_or_insert((event, line.into()));
+            }
+            if line.contains("a patch of the primary changes is not here") {
+                self.lacks_base.get_or_insert((event, line.into()));
             }
             if line.contains("a shard is set aside") {
                 self.set_aside.get_or_insert(event);

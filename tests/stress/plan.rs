@@ -84,6 +84,8 @@ impl Catalog {
         settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "flush-now=20".into()));
         // Nor would it often meet the end of a log segment.
         settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "segment-now=2".into()));
+        // Few values of a case are large enough for patches.
+        settings.extend((share > 0.0 && rng.random_bool(0.5)).then(|| "patch-small-value=1".into()));
         settings
             .extend(FAST_PATHS.iter().filter(|_| rng.random_bool(0.1)).map(|name| format!("without-{name}")));
         let shards = rng.random_range(1..=4);

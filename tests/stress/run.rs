@@ -123,6 +123,7 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
     }));
     report.failure = report.failure.or_else(|| logs.acknowledged.check(case));
     report.failure = age::check_copies(case, logs.copied, logs.set_aside).or(report.failure);
+    report.failure = crate::damage::check_bases(case, logs.lacks_base).or(report.failure);
     for node in world.nodes().iter().filter(|_| report.failure.is_some()) {
         report.logs += &format!("--- the node at port {}:\n{}", node.port(), node.log_tail_of(LOG_BYTES));
     }
