@@ -1,5 +1,6 @@
 //! Commands whose work grows faster with the size of a value than Redis documents: alone, many times in a script, or many
 //! times in a transaction. Work is the number of rows and elements that are read and written, so it is the same in each run.
+//! And commands that log much for a small change.
 
 use bytes::Bytes;
 use haypile_base::resp::encode::Protocol;
@@ -10,6 +11,7 @@ use haypile_commands::program::block::Block;
 use haypile_commands::program::script::{Kind, ScriptCall};
 use haypile_storage::store::tx::Effect;
 use haypile_storage::store::tx::testing::{Memory, scope};
+use haypile_tests::harness::{Options, Server};
 
 const CASES: &str = include_str!("complexity.txt");
 /// The smaller of the two sizes. Each value has several buckets or chunks already.
@@ -47,6 +49,17 @@ fn with_number(text: &str, name: &str, number: usize) -> String {
         .replace(&format!("#{name}"), &number.to_string())
 }
 
+fn filled(line: &str, call: usize, n: usize, repeats: usize) -> String {
+    let numbers = [("i", call), ("j", n / 2 + call), ("n", n), ("third", n / 3), ("most", n * 99 / 100)];
+    let mut line = numbers.iter().fold(line.to_owned(), |line, (name, of)| with_number(&line, name, *of));
+    if let Some((before, rest)) = line.split_once('<') {
+        let (part, after) = rest.split_once('>').unwrap();
+        let parts: Vec<_> = (1..=repeats).map(|entry| with_number(part, "e", entry)).collect();
+        line = format!("{before}{}{after}", parts.join(" "));
+    }
+    line
+}
+
 /// Values of `n` entries each.
 struct Values {
     memory: Memory,
@@ -68,14 +81,7 @@ impl Values {
     }
 
     fn words(&mut self, line: &str, call: usize, repeats: usize) -> Words {
-        let n = self.n;
-        let numbers = [("i", call), ("j", n / 2 + call), ("n", n), ("third", n / 3), ("most", n * 99 / 100)];
-        let mut line = numbers.iter().fold(line.to_owned(), |line, (name, of)| with_number(&line, name, *of));
-        if let Some((before, rest)) = line.split_once('<') {
-            let (part, after) = rest.split_once('>').unwrap();
-            let parts: Vec<_> = (1..=repeats).map(|entry| with_number(part, "e", entry)).collect();
-            line = format!("{before}{}{after}", parts.join(" "));
-        }
+        let line = filled(line, call, self.n, repeats);
         let word = |word: &str| match word {
             "#dump" => self.payload("DUMP zset"),
             "#header" => self.payload("BF.SCANDUMP bloom 0"),
@@ -178,6 +184,40 @@ fn in_a_script_work_grows_as_redis_documents() {
 #[ignore = "slow: make test-long"]
 fn in_a_transaction_work_grows_as_redis_documents() {
     sweep(Way::InTransaction);
+}
+
+/// The sizes are those of a value in its row, of a sorted set in pages, and of elements.
+#[test]
+fn a_small_change_logs_at_most_500_bytes() {
+    const NEW_VALUES: [&str; 5] = ["RENAME", "RENAMENX", "MOVE", "PFMERGE", "BF.RESERVE"];
+    let (server, mut large) = (Server::start(Options::shards(1)), Vec::new());
+    let (mut client, mut originals) = (server.client(), server.client());
+    originals.ask("SELECT 2");
+    for n in [100, 600, SMALL] {
+        originals.ask("FLUSHALL");
+        for (kind, line) in cases(&["make", "each"]) {
+            for call in 1..=if kind == "each" { n } else { 1 } {
+                assert_eq!(originals.ask(&filled(line, call, n, n)).error_text(), "", "{line}");
+            }
+        }
+        for (_, line) in cases(&["1", "whole"]) {
+            let (name, arguments) = line.split_once(' ').unwrap();
+            if !command_of(line).spec.has(command::flag::WRITE) || NEW_VALUES.contains(&name) {
+                continue;
+            }
+            client.ask("DEL result new1");
+            arguments
+                .split(' ')
+                .for_each(|key| drop(originals.ask(&format!("COPY {key} {key} DB 0 REPLACE"))));
+            let before = client.info("log_bytes");
+            assert_eq!(client.ask(&filled(line, 1, n, 0)).error_text(), "", "{line}");
+            let bytes = client.info("log_bytes") - before;
+            // It splits a full chunk, of which one half is a new element.
+            let max_bytes = if name == "LINSERT" { 1_000 } else { 500 };
+            large.extend((bytes > max_bytes).then(|| format!("{line}: {bytes} bytes among {n} entries")));
+        }
+    }
+    assert!(large.is_empty(), "{large:#?}");
 }
 
 #[test]
