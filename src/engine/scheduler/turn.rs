@@ -193,10 +193,7 @@ impl Owner {
                 maintenance.reclaim.part_compacted(context.clock.monotonic_ms())
             }
             MaintenanceEvent::PrimaryRead(result) => self.large_read(at, result),
-            MaintenanceEvent::BasesRead(result) => {
-                let noted = self.replication[at.0].bases.note_read(result);
-                noted.map_err(|error| Fault::new("reading a value that the primary has changed", error))?
-            }
+            MaintenanceEvent::BasesRead(result) => self.replication[at.0].bases.note_read(result)?,
             MaintenanceEvent::Due(result) => maintenance.expiry.found(shard, result, context),
         }
         Ok(())

@@ -9,6 +9,7 @@ use crate::scheduler::messages::ShardBatch;
 use crate::shard::patches::Place;
 use crate::shard::state::Shard;
 use bytes::Bytes;
+use haypile_base::error::Fault;
 use haypile_base::limits::patches::{
     BASES_AHEAD_MAX, BASES_PER_JOB, BASES_RETRY_PAUSE, BASES_TRIES, BASES_TRIES_IN_TRANSACTION,
 };
@@ -121,11 +122,13 @@ impl Bases {
     ///
     /// # Errors
     /// A record that cannot be given up has waited as long as a flush would, so the disk has failed.
-    pub fn note_read(&mut self, read: Result<Vec<(u64, Bytes)>, StoreError>) -> Result<(), StoreError> {
+    pub fn note_read(&mut self, read: Result<Vec<(u64, Bytes)>, StoreError>) -> Result<(), Fault> {
         self.jobs -= 1;
         match read {
             Ok(bases) => self.read.extend(bases),
-            Err(error) if self.failures >= BASES_TRIES_IN_TRANSACTION => return Err(error),
+            Err(error) if self.failures >= BASES_TRIES_IN_TRANSACTION => {
+                return Err(Fault::new("reading a value that the primary has changed", error));
+            }
             Err(error) => {
                 if self.failures == 0 {
                     tracing::warn!(%error, "a record of the primary waits, because the value that it changes cannot be read");
