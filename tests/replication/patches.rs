@@ -158,7 +158,8 @@ fn a_base_that_cannot_be_read_does_not_hold_up_a_replica_for_ever() {
     primary.client().must(&args!["SET", "{k}1", noise(6, 10_000)]);
     primary.client().must(&args!["SET", "{k}2", [noise(5, 10_000), b"unreadable".into()].concat()]);
     eventually("the replica follows", || caught_up(&replica, &primary));
-    replica.options.under = under;
+    // Reads of io_uring would pass the library by.
+    replica.options = Options { under, ..replica.options.clone().with(&["--io-backend", "epoll"]) };
     cool(&mut replica);
     eventually("the link is up", || is_up(&replica));
     std::fs::write(&switch, "").unwrap();

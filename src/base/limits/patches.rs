@@ -10,8 +10,8 @@ pub const PATCHED_MAX_BYTES: usize = 65 * 1024;
 pub const PATCHES_PER_RECORD_MAX: usize = 64;
 /// How many bases a replica's shard reads at once.
 pub const BASES_AHEAD_MAX: usize = 64;
-/// How many of them one thread reads.
-pub const BASES_PER_JOB: usize = 8;
+/// Among how many waiting records it looks for them.
+pub const RECORDS_AHEAD_MAX: usize = 1_024;
 /// The pause before a base is read again after an error.
 pub const BASES_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// After so many errors, a replica has the slot copied instead.

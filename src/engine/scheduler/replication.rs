@@ -8,6 +8,7 @@ mod bases;
 mod damaged_log;
 pub(super) mod failed;
 mod numbers;
+mod read_ahead;
 mod records;
 mod shares;
 mod space;

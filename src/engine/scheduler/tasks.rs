@@ -83,6 +83,8 @@ pub struct Tasks {
     pub(super) reads: PendingReads,
     /// What was read for multi-shard transactions.
     pub(super) read_for_transactions: Vec<(MultiShardId, ShardId, Result<Brought, StoreError>)>,
+    /// The same for the bases of patches.
+    pub(super) read_for_patches: Vec<(ShardId, usize, Option<Brought>)>,
     /// Replies that are sent while they are made.
     long_replies: Arc<AtomicUsize>,
     /// Replies for connections of this core.
@@ -322,6 +324,7 @@ impl Tasks {
             Some((Waiter::Transaction(id, shard), result)) => {
                 self.read_for_transactions.push((id, shard, result))
             }
+            Some((Waiter::Base(shard, key), result)) => self.read_for_patches.push((shard, key, result.ok())),
             Some((Waiter::Expiry(shard), result)) => {
                 let local = local.of_mut(shard);
                 if !local.shard.has_failed() {

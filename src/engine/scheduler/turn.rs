@@ -49,6 +49,10 @@ impl Owner {
         for (txn_id, shard, result) in self.tasks.read_for_transactions.drain(..) {
             self.steps.have_read(txn_id, result, self.local.of_mut(shard), &mut self.context);
         }
+        for (shard, key, brought) in self.tasks.read_for_patches.drain(..) {
+            let ahead = &mut self.replication[self.local.at(shard).0].bases.ahead;
+            ahead.have_read(key, brought.as_ref().map(|brought| brought.unchecked()));
+        }
         self.tasks.resume_postponed(&mut self.local, &mut self.context);
         Ok(any)
     }
@@ -415,7 +419,7 @@ impl Owner {
     /// Begins the cold reads of this turn.
     #[inline]
     fn read_missed(&mut self) {
-        let Owner { context, local, tasks, steps, .. } = self;
+        let Owner { context, local, tasks, steps, replication, .. } = self;
         for (txn_id, shard, wanted) in steps.missed.drain(..) {
             tasks.reads.begin(
                 Waiter::Transaction(txn_id, shard),
@@ -425,7 +429,11 @@ impl Owner {
                 context,
             );
         }
-        for LocalShard { shard, upkeep: maintenance, .. } in local.iter_mut() {
+        for (LocalShard { shard, upkeep: maintenance, .. }, replication) in local.iter_mut().zip(replication)
+        {
+            for (key, wanted) in replication.bases.ahead.take_missed() {
+                tasks.reads.begin(Waiter::Base(shard.id, key), wanted, None, &shard.data, context);
+            }
             if let Some(wanted) = maintenance.expiry.take_missed() {
                 tasks.reads.begin(Waiter::Expiry(shard.id), wanted, None, &shard.data, context);
             }

@@ -13,18 +13,35 @@ use haypile_base::limits::patches::{PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
 use haypile_base::{buggify, invariant, patching};
 use haypile_storage::store::effects::{BodyWriter, Operation, Origin, encode, origin, resolve_patches};
 use haypile_storage::store::tx::{Change, Effect};
-use haypile_storage::store::{Cached, ElementKey, ElementParts, Generation, StoreError, View, patch};
+use haypile_storage::store::{
+    Cached, ElementKey, ElementParts, FetchedValue, Generation, StoreError, View, Wanted, patch,
+};
 
 /// Recovery takes as long to read a base from the disk as to replay this many effects.
 const EFFECTS_PER_READ: usize = 100;
 
 /// Where the base of a patch is stored.
+#[derive(PartialEq)]
 pub(crate) enum Place {
     Row(Generation, Bytes),
     Element(ElementKey),
 }
 
 impl Place {
+    pub fn wanted(&self) -> Wanted {
+        match self {
+            Place::Row(generation, name) => Wanted::row(*generation, name),
+            Place::Element(key) => Wanted::element(key),
+        }
+    }
+
+    pub fn found_in(&self, fetched: &FetchedValue) -> Option<Bytes> {
+        match self {
+            Place::Row(generation, name) => patch::base_of(known(fetched.row(*generation, name))??),
+            Place::Element(key) => known(Ok(fetched.element(key)))?,
+        }
+    }
+
     /// May wait for the disk.
     pub fn read(&self, files: &View<'_>) -> Result<Option<Bytes>, StoreError> {
         let found = match self {
@@ -43,6 +60,16 @@ impl Place {
 impl Data {
     fn generation_of(&self, effect: &Effect) -> Generation {
         self.slots.get(effect.table, effect.slot).incarnation
+    }
+
+    pub(crate) fn place(&self, effect: &Effect) -> Place {
+        let generation = self.generation_of(effect);
+        match &effect.change {
+            Change::Element { version, sub, .. } => {
+                Place::Element(ElementKey::new(generation, &effect.name, *version, sub))
+            }
+            Change::Put(_) | Change::Delete => Place::Row(generation, effect.name.to_bytes()),
+        }
     }
 
     /// The value that an effect replaces, as far as memory knows it. Otherwise, where the files have it.
@@ -68,7 +95,7 @@ impl Data {
             KnownRow::Absent => Ok(None),
             KnownRow::Unknown => match self.store.row_cached(generation, name) {
                 Ok(Cached::Found(row)) => Ok(patch::base_of(row)),
-                _ => Err(Place::Row(generation, effect.name.to_bytes())),
+                _ => Err(self.place(effect)),
             },
         }
     }

@@ -1,8 +1,9 @@
 //! Reads the bases that the patches of a primary need, so that the core never waits for the disk.
 //!
-//! When a record lacks one, the pool reads it together with those of the records behind it. These may be stale by the
-//! time they are used, but a patch accepts nothing but its own base.
+//! Most come from `read_ahead.rs`. If that has not found a base, the pool reads it again for its record alone, and only
+//! then does it count as missing.
 
+use super::read_ahead::{Base, ReadAhead};
 use crate::scheduler::context::Context;
 use crate::scheduler::jobs::{JobResult, MaintenanceEvent};
 use crate::scheduler::messages::ShardBatch;
@@ -10,9 +11,7 @@ use crate::shard::patches::Place;
 use crate::shard::state::Shard;
 use bytes::Bytes;
 use haypile_base::error::Fault;
-use haypile_base::limits::patches::{
-    BASES_AHEAD_MAX, BASES_PER_JOB, BASES_RETRY_PAUSE, BASES_TRIES, BASES_TRIES_IN_TRANSACTION,
-};
+use haypile_base::limits::patches::{BASES_RETRY_PAUSE, BASES_TRIES, BASES_TRIES_IN_TRANSACTION};
 use haypile_base::sometimes;
 use haypile_storage::binlog::Touch;
 use haypile_storage::store::effects::{BodyError, Operation, has_patches, resolve_patches};
@@ -20,18 +19,27 @@ use haypile_storage::store::tx::Effect;
 use haypile_storage::store::{Lost, StoreError, patch};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 
 #[derive(Default)]
 pub(crate) struct Bases {
-    /// By their hashes.
+    pub ahead: ReadAhead,
+    /// What the pool has read, by hash.
     read: FxHashMap<u64, Bytes>,
     /// The record of which `read` has all bases that exist, as long as the lost ranges are these.
     read_for: Option<(Touch, Lost)>,
-    jobs: usize,
+    is_reading: bool,
     /// How often in a row the bases of a record could not be read.
     failures: u32,
+}
+
+/// Where the bases of one record are.
+#[derive(Default)]
+struct Search {
+    /// With their hashes.
+    found: SmallVec<[(u64, Bytes); 4]>,
+    read_ahead: SmallVec<[usize; 4]>,
+    lacking: Vec<Place>,
 }
 
 /// What has become of the patches of a record.
@@ -47,75 +55,82 @@ pub(super) enum Resolved {
 }
 
 impl Bases {
-    /// Applies the patches of the first batch, which is the shard's next.
-    pub(super) fn resolve(
+    /// Applies the patches of the first of the waiting records, which is the shard's next.
+    pub(super) fn resolve<'b>(
         &mut self,
-        batches: &VecDeque<ShardBatch>,
+        waiting: impl Iterator<Item = &'b ShardBatch> + Clone,
         shard: &mut Shard,
         context: &mut Context,
     ) -> Result<Resolved, BodyError> {
-        let Some(batch) = batches.front().filter(|batch| has_patches(&batch.body)) else {
+        let Some(batch) = waiting.clone().next().filter(|batch| has_patches(&batch.body)) else {
             return Ok(Resolved::Plain);
         };
-        if self.jobs > 0 {
+        if self.is_reading {
             return Ok(Resolved::Waits);
         }
-        let mut operations = shard.decode_replicated(&batch.body)?;
-        let (mut lacking, mut found) = (Vec::new(), SmallVec::<[_; 4]>::new());
-        let stored = |effect: &Effect| {
-            let hash = patch::value(effect).and_then(patch::base_hash);
-            let base = shard.data.base(effect).unwrap_or_else(|place| {
-                let read = hash.and_then(|hash| self.read.get(&hash).cloned());
-                lacking.extend(read.is_none().then_some(place));
-                read
-            });
-            found.extend(hash.zip(base.clone()));
-            Ok::<_, Infallible>(base)
-        };
-        let Ok(is_whole) = resolve_patches(&mut operations, stored);
-        if is_whole {
-            self.failures = 0;
-            return Ok(Resolved::All(operations));
+        if !self.ahead.is_idle() {
+            self.ahead.advance(waiting.clone(), shard);
         }
-        let read_for = batch.touches.first().map(|touch| (*touch, shard.data.store.lost()));
-        if lacking.is_empty() || self.read_for == read_for {
+        let (mut operations, mut search) = (shard.decode_replicated(&batch.body)?, Search::default());
+        let Ok(is_whole) = resolve_patches(&mut operations, |effect| {
+            Ok::<_, Infallible>(self.find(effect, shard, &mut search))
+        });
+        let Search { found, read_ahead, lacking } = search;
+        let read_for = || batch.touches.first().map(|touch| (*touch, shard.data.store.lost()));
+        if is_whole || lacking.is_empty() || self.read_for == read_for() {
+            read_ahead.into_iter().for_each(|key| self.ahead.remove(key));
             self.failures = 0;
-            return Ok(Resolved::Partly(operations));
-        }
-        // After a failure, the bases of later records must not hold up this one.
-        let ahead = if self.failures == 0 { 4 * BASES_AHEAD_MAX } else { 0 };
-        for later in batches.iter().skip(1).take(ahead).filter(|later| has_patches(&later.body)) {
-            // A record that cannot be decoded is refused when its turn comes.
-            for operation in shard.decode_replicated(&later.body).unwrap_or_default() {
-                if let Operation::Patch(effect) = operation
-                    && lacking.len() < BASES_AHEAD_MAX
-                {
-                    lacking.extend(shard.data.base(&effect).err());
-                }
-            }
+            return Ok(if is_whole { Resolved::All(operations) } else { Resolved::Partly(operations) });
         }
         sometimes!(PatchAwaitsBase);
+        let states = || lacking.iter().map(|place| self.ahead.get(place).map(|(_, base)| base));
+        if states().any(|base| base == Some(&Base::Awaited)) {
+            return Ok(Resolved::Waits);
+        }
+        if states().any(|base| base.is_none()) {
+            self.ahead.rewind();
+            lacking.into_iter().for_each(|place| self.ahead.want(place));
+            self.ahead.advance(waiting, shard);
+            return Ok(Resolved::Waits);
+        }
         // Those that are at hand now may leave the caches meanwhile.
-        (self.read, self.read_for) = (found.into_iter().collect(), read_for);
-        self.start_jobs(lacking, shard, context);
+        (self.read, self.read_for) = (found.into_iter().collect(), read_for());
+        self.start_job(lacking, shard, context);
         Ok(if self.failures < BASES_TRIES { Resolved::Waits } else { Resolved::Unreadable(operations) })
     }
 
-    fn start_jobs(&mut self, mut places: Vec<Place>, shard: &Shard, context: &mut Context) {
-        let (id, pauses) = (shard.id, self.failures > 0);
-        while !places.is_empty() {
-            let (some, reader) =
-                (places.split_off(places.len().saturating_sub(BASES_PER_JOB)), shard.data.store.reader());
-            self.jobs += 1;
-            context.jobs.read(false, move || {
-                if pauses {
-                    std::thread::sleep(BASES_RETRY_PAUSE);
-                }
-                let read = some.iter().filter_map(|place| place.read(&reader.view()).transpose());
-                let read = read.map(|base| base.map(|base| (patch::hash(&base), base))).collect();
-                JobResult::Upkeep { shard: id, event: MaintenanceEvent::BasesRead(read) }
-            });
-        }
+    fn find(&self, effect: &Effect, shard: &mut Shard, search: &mut Search) -> Option<Bytes> {
+        let hash = patch::base_hash(patch::value(effect)?)?;
+        let place = (!self.ahead.is_idle()).then(|| shard.data.place(effect));
+        let read_ahead = match place.and_then(|place| self.ahead.get(&place)) {
+            Some((key, Base::Read(base))) => {
+                search.read_ahead.push(key);
+                base.clone().filter(|base| patch::hash(base) == hash)
+            }
+            _ => None,
+        };
+        let base = read_ahead.or_else(|| {
+            shard.data.base(effect).unwrap_or_else(|place| {
+                let read = self.read.get(&hash).cloned();
+                search.lacking.extend(read.is_none().then_some(place));
+                read
+            })
+        })?;
+        search.found.push((hash, base.clone()));
+        Some(base)
+    }
+
+    fn start_job(&mut self, places: Vec<Place>, shard: &Shard, context: &mut Context) {
+        let (id, reader, pauses) = (shard.id, shard.data.store.reader(), self.failures > 0);
+        self.is_reading = true;
+        context.jobs.read(false, move || {
+            if pauses {
+                std::thread::sleep(BASES_RETRY_PAUSE);
+            }
+            let read = places.iter().filter_map(|place| place.read(&reader.view()).transpose());
+            let read = read.map(|base| base.map(|base| (patch::hash(&base), base))).collect();
+            JobResult::Upkeep { shard: id, event: MaintenanceEvent::BasesRead(read) }
+        });
     }
 
     /// After an error the record asks again. A damaged file is replaced meanwhile, and its keys then count as lost.
@@ -123,7 +138,7 @@ impl Bases {
     /// # Errors
     /// A record that cannot be given up has waited as long as a flush would, so the disk has failed.
     pub fn note_read(&mut self, read: Result<Vec<(u64, Bytes)>, StoreError>) -> Result<(), Fault> {
-        self.jobs -= 1;
+        self.is_reading = false;
         match read {
             Ok(bases) => self.read.extend(bases),
             Err(error) if self.failures >= BASES_TRIES_IN_TRANSACTION => {
@@ -133,7 +148,7 @@ impl Bases {
                 if self.failures == 0 {
                     tracing::warn!(%error, "a record of the primary waits, because the value that it changes cannot be read");
                 }
-                self.failures += u32::from(self.read_for.take().is_some());
+                (self.read_for, self.failures) = (None, self.failures + 1);
             }
         }
         Ok(())
@@ -146,8 +161,10 @@ impl Bases {
 
     /// Frees the memory, when no record waits any more.
     pub fn forget(&mut self) {
-        if self.jobs == 0 {
-            *self = Bases::default();
+        self.ahead.rewind();
+        if !self.is_reading {
+            (self.read_for, self.failures) = (None, 0);
+            self.read.clear();
         }
     }
 }

@@ -88,7 +88,13 @@ impl ShardReplication {
         context: &mut Context,
     ) -> Result<Resolved, String> {
         batches.front().map_or(Ok(()), |batch| continues(shard, batch))?;
-        self.bases.resolve(batches, shard, context).map_err(|error| error.to_string())
+        let queued = self.queue.iter().filter_map(|(_, what)| match what {
+            Replicate::Append(batches) => Some(batches),
+            _ => None,
+        });
+        self.bases
+            .resolve(batches.iter().chain(queued.flatten()), shard, context)
+            .map_err(|error| error.to_string())
     }
 
     /// Has the link copy the slot of a patch that cannot be applied, and drops the link's later requests.
@@ -123,6 +129,7 @@ impl ShardReplication {
         context: &mut Context,
     ) -> Result<(), String> {
         let (stream, lsn) = (batch.stream, batch.lsn);
+        self.bases.ahead.note_logged();
         *budget = budget.saturating_sub(batch.body.len() + 1);
         if batch.is_large() && !has_patches(&batch.body) {
             let (shard, body) = (local.shard.id, batch.body.clone());

@@ -1,5 +1,5 @@
-//! The cold reads that tasks, multi-shard transactions and expiry wait for. All that one of them has missed is read at
-//! the same time, and handed back together.
+//! The cold reads that tasks, multi-shard transactions, expiry and a replica's patches wait for. All that one of them has
+//! missed is read at the same time, and handed back together.
 
 use super::cold_reads::{ColdReadResult, ColdReads, TaskRead};
 use crate::scheduler::context::Context;
@@ -18,6 +18,8 @@ pub(crate) enum Waiter {
     Task(usize),
     Transaction(MultiShardId, ShardId),
     Expiry(ShardId),
+    /// With its key in the shard's `ReadAhead`.
+    Base(ShardId, usize),
 }
 
 /// What was read from the files for a command.
@@ -28,6 +30,11 @@ pub(crate) struct Brought {
 }
 
 impl Brought {
+    /// For a caller that can tell a stale value.
+    pub fn unchecked(&self) -> &FetchedValue {
+        &self.value
+    }
+
     /// None once a flush has begun or ended, because a write that the files lacked may then leave memory.
     pub fn if_current(&self, data: &Data) -> Option<&FetchedValue> {
         (self.since == data.hot.flushes()).then_some(&self.value)
@@ -101,7 +108,7 @@ impl PendingReads {
             return None;
         }
         let Pending { waiter, result, began, .. } = self.all.remove(id);
-        if !matches!(waiter, Waiter::Expiry(_)) {
+        if !matches!(waiter, Waiter::Expiry(_) | Waiter::Base(..)) {
             let waited = began.elapsed();
             context.times.cold_waits.note(waited);
             context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
