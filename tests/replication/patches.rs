@@ -177,6 +177,7 @@ fn the_last_value_of_a_dropped_patch_is_saved() {
     eventually("the replica follows", || caught_up(&second, &first));
     second.terminate();
     (0..3).for_each(|_| drop(first.client().ask("APPEND k more")));
+    assert_eq!(first.client().ask("SWAPDB 0 1"), Value::ok());
     first.terminate();
     second.restart();
     assert_eq!(second.client().ask("REPLICAOF NO ONE"), Value::ok());

@@ -5,6 +5,7 @@ pub(crate) mod blocking;
 pub(crate) mod connections;
 pub(crate) mod cores;
 pub(crate) mod earlier_releases;
+pub(crate) mod join;
 pub(crate) mod latches;
 pub mod log_dir;
 pub(crate) mod log_reader;

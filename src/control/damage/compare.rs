@@ -18,6 +18,7 @@ mod results;
 
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
+use crate::common::join::join_all;
 use crate::primary::hold::Hold;
 use crate::primary::replicas::Replicas;
 use haypile_base::invariant;
@@ -35,10 +36,8 @@ use reader::{Reading, SlotDigest};
 use results::Results;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -292,19 +291,4 @@ async fn begin(other: &mut OtherCopy, snapshot: &ReplicationSnapshot) -> Option<
 
 fn open_slots(others: &[OtherCopy]) -> TableSlots {
     set::of(others.iter().flat_map(|other| set::each(&other.open)))
-}
-
-/// Runs the futures at the same time, and returns their results in their order.
-async fn join_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut all: Vec<_> = all.map(|future| (Box::pin(future), None)).collect();
-    poll_fn(|context| {
-        for (future, result) in all.iter_mut().filter(|(_, result)| result.is_none()) {
-            if let Poll::Ready(done) = future.as_mut().poll(context) {
-                *result = Some(done);
-            }
-        }
-        if all.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    all.into_iter().filter_map(|(_, result)| result).collect()
 }

@@ -9,6 +9,7 @@
 
 use super::{Awaits, HAS_FEWER, PrimaryLink, TaskResult};
 use crate::common::blocking::blocking;
+use crate::common::join::join_all;
 use crate::common::latches;
 use crate::common::snapshot::snapshot;
 use crate::primary::audit;
@@ -69,10 +70,8 @@ impl PrimaryLink {
         self.spawn(async move {
             let tables: BTreeSet<TableId> = slots.iter().map(|diverged| diverged.slot.0).collect();
             let must_know = !may_replace && cores.has_keys(tables).await;
-            let mut snapshots = Snapshots::new();
-            for log in &logs {
-                snapshots.insert(log.shard, snapshot(&cores, log.shard).await);
-            }
+            let snapshots = join_all(logs.iter().map(|log| snapshot(&cores, log.shard))).await;
+            let snapshots: Snapshots = logs.iter().map(|log| log.shard).zip(snapshots).collect();
             let save = move || {
                 let tails = dropped::find_with(slots, &logs, &openings)?;
                 let unrelated = tails.unrelated_slots();
