@@ -260,7 +260,7 @@ impl<'o> Capture<'o> {
     fn connect(&mut self) -> Result<Event, End> {
         let peer = Subscriber::Capture(self.copies());
         // A capture that takes copies gets one instead of a patch, whose base it may not have seen.
-        match Link::connect_with(self.address, peer, if peer.positions_only() { &["patches"] } else { &[] }) {
+        match Link::connect_with(self.address, peer, if self.options.snapshot { &[] } else { &["patches"] }) {
             Ok(link) => {
                 self.link = Some(link);
                 Ok(Event::Connected)
