@@ -3,10 +3,11 @@
 
 use haypile_tests::args;
 use haypile_tests::damage::{flip_in, noise, wait_until_healed};
-use haypile_tests::harness::{Options, Server, Value, haypile_binary};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
+use haypile_tests::nodes::power::{files, log_dir, put_back};
 use haypile_tests::nodes::{assert_same, caught_up, contents, eventually, info, is_up, replicate};
 use haypile_tests::preload::preload;
-use haypile_tests::small_changes::{change, change_all, keys, make_all};
+use haypile_tests::small_changes::{change, change_all, change_on_two_shards, keys, make_all};
 use std::process::Command;
 
 fn logged(server: &Server) -> u64 {
@@ -32,8 +33,7 @@ fn has_asked_for_copy(replica: &Server) -> bool {
     replica.log_tail_of(1 << 20).contains("a patch of the primary changes is not here")
 }
 
-#[test]
-fn a_small_change_of_any_type_logs_few_bytes_on_a_primary_and_on_its_replica() {
+fn assert_changes_log_at_most(max_bytes: u64, change: fn(&mut Client, &str, usize)) {
     const ROUNDS: usize = 10;
     let mut nodes = pair([2, 3]);
     make_all(&mut nodes[0].client());
@@ -45,13 +45,68 @@ fn a_small_change_of_any_type_logs_few_bytes_on_a_primary_and_on_its_replica() {
             (first..first + ROUNDS).for_each(|round| change(&mut nodes[0].client(), key, round));
             eventually("the replica follows", || caught_up(&nodes[1], &nodes[0]));
             let each = [0, 1].map(|at| (logged(&nodes[at]) - before[at]) / ROUNDS as u64);
-            large.extend(each.iter().any(|bytes| !(1..=500).contains(bytes)).then_some((key, each)));
+            large.extend(each.iter().any(|bytes| !(1..=max_bytes).contains(bytes)).then_some((key, each)));
         }
         assert_same(&nodes[1], &nodes[0]);
         nodes.iter_mut().rev().for_each(cool);
     }
     assert_eq!(large, []);
     assert!(!has_asked_for_copy(&nodes[1]));
+}
+
+#[test]
+fn a_small_change_of_any_type_logs_few_bytes_on_a_primary_and_on_its_replica() {
+    assert_changes_log_at_most(500, change);
+}
+
+/// The change is logged twice, since the commit record has it too. On the replica, each of three shards adds records that
+/// enclose its share.
+#[test]
+fn a_small_change_in_a_transaction_on_several_shards_logs_few_bytes() {
+    assert_changes_log_at_most(1_750, change_on_two_shards);
+}
+
+/// These go on when the disk is at its bound, and so are committed in another way.
+#[test]
+fn a_small_change_on_several_shards_that_adds_no_data_logs_few_bytes() {
+    let [primary, replica] = pair([2, 2]);
+    let mut client = primary.client();
+    for key in ["{low}", "{red}"] {
+        (0..30).for_each(|at| drop(client.must(&args!["RPUSH", key, noise(at, 100)])));
+    }
+    for lines in ["LMPOP 2 {low} {red} LEFT", "BRPOP {red} {low} 1", "MULTI;LPOP {low};LPOP {red};EXEC"] {
+        let before = logged(&primary);
+        lines.split(';').for_each(|line| assert_eq!(client.ask(line).error_text(), ""));
+        assert!((1..500).contains(&(logged(&primary) - before)), "{lines}");
+    }
+    assert_same(&replica, &primary);
+    assert!(!has_asked_for_copy(&replica));
+}
+
+#[test]
+fn the_patches_of_a_commit_record_are_recovered_on_all_its_shards() {
+    let [mut primary, mut replica] = pair([2, 2]);
+    for key in ["{low}", "{red}"] {
+        primary.client().must(&args!["SET", key, noise(1, 10_000)]);
+    }
+    assert_same(&replica, &primary);
+    replica.terminate();
+    cool(&mut primary);
+    let participant = log_dir(&primary, 1);
+    let (before, logged_before, mut client) = (files(&participant), logged(&primary), primary.client());
+    for line in ["MULTI", "APPEND {low} more", "APPEND {red} more", "EXEC"] {
+        assert_eq!(client.ask(line).error_text(), "");
+    }
+    assert!(logged(&primary) - logged_before < 1_000);
+    let expected = contents(&primary);
+    primary.kill9();
+    put_back(&participant, &before);
+    primary.restart();
+    assert!(primary.log_tail().contains("added a missing participant record"));
+    replica.restart();
+    assert_same(&replica, &primary);
+    assert!(contents(&primary) == expected);
+    assert!(!has_asked_for_copy(&replica));
 }
 
 #[test]

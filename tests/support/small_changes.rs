@@ -65,8 +65,18 @@ pub fn make_all(client: &mut Client) {
 
 /// `round` is from 10 to 40.
 pub fn change(client: &mut Client, key: &str, round: usize) {
+    run(client, &changing(key, round));
+}
+
+/// The same in a transaction that writes on both of two shards.
+pub fn change_on_two_shards(client: &mut Client, key: &str, round: usize) {
+    let line = changing(key, round).replace("MULTI;", "").replace(";EXEC", "");
+    run(client, &format!("MULTI;INCR {{low}};INCR {{red}};{line};EXEC"));
+}
+
+fn changing(key: &str, round: usize) -> String {
     let (.., line) = CASES.iter().find(|case| case.0 == key).expect("it is one of `keys`");
-    run(client, &filled(line, key, round));
+    filled(line, key, round)
 }
 
 pub fn change_all(client: &mut Client, rounds: std::ops::Range<usize>) {

@@ -96,7 +96,8 @@ impl LargeCommit {
 }
 
 fn of_primary(body: Bytes, own: usize, elements: bool) -> Encoded {
-    Encoded { body, own, elements, slots: Vec::new(), tables: Vec::new(), deletes: false, adds: true }
+    let (slots, tables) = (Vec::new(), Vec::new());
+    Encoded { body, own, elements, slots, tables, deletes: false, adds: true, patched: None }
 }
 
 /// The large commits of one shard. The first is under way, the others wait.
@@ -320,6 +321,12 @@ impl LargeCommit {
         maintenance: &mut Maintenance,
         context: &Context,
     ) -> Progress {
+        if let Some(patched) = self.work.patched.take()
+            && shard.data.takes_patches(&self.work.decode(&patched).operations)
+        {
+            self.end_log(shard, maintenance, None, &patched, context);
+            return Progress::Logged;
+        }
         let (body, logged, now_ms) = (&self.work.body, self.logged(), context.clock.now_ms());
         let end = body.len().min(logged + Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES));
         let piece = [&body[logged..end]];
@@ -334,20 +341,20 @@ impl LargeCommit {
             }
             last => {
                 let group = if let Stage::Logging { group, .. } = last { Some(group) } else { None };
-                self.end_log(shard, maintenance, group, logged, context);
+                self.end_log(shard, maintenance, group, &body.slice(logged..), context);
                 return Progress::Logged;
             }
         };
         Progress::Piece
     }
 
-    /// Logs the last piece, which begins at `from` in the body: the commit point.
+    /// Logs the last piece: the commit point.
     fn end_log(
         &mut self,
         shard: &mut Shard,
         maintenance: &mut Maintenance,
         group: Option<Group>,
-        from: usize,
+        piece: &[u8],
         context: &Context,
     ) {
         let txn = self.txn(&mut maintenance.wholes);
@@ -363,10 +370,9 @@ impl LargeCommit {
             }
         };
         let (now_ms, meta) = (context.clock.now_ms(), FrameMeta { touches: &touches, txn: txn.as_ref() });
-        let rest = [&self.work.body[from..]];
         let lsn = match group {
-            Some(group) => shard.log.end_group(group, &meta, now_ms, &rest),
-            None => shard.log.append(&meta, now_ms, &rest),
+            Some(group) => shard.log.end_group(group, &meta, now_ms, &[piece]),
+            None => shard.log.append(&meta, now_ms, &[piece]),
         };
         shard.data.applied_before = Some(lsn.0);
         let operations =

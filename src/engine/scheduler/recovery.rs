@@ -547,7 +547,8 @@ fn replay_record(
     match record.txn {
         Some(Txn::Whole { .. }) => {
             pending.show(data);
-            let work = share_of(body, &|operation| is_touched(record.touches, operation))?;
+            let mut work = share_of(body, &|operation| is_touched(record.touches, operation))?;
+            resolve_patches(data, &mut work.operations)?;
             for operation in &work.operations {
                 data.show_operation(operation, record.touches, lsn, time_ms);
             }
@@ -618,6 +619,7 @@ fn add_missing_participant_record(
     }
     let mut work = share_of(body, &|operation| lies_on(placement, id, operation))?;
     work.operations.retain(|_| !is_void);
+    resolve_patches(&mut shard.data, &mut work.operations)?;
     let txn = Txn::Part { home: coordinator, home_lsn: commit_lsn, number };
     let lsn = shard.join_work(&work, &[], Some(txn), clock.now_ms());
     shard.data.note_participant_record(coordinator, number);

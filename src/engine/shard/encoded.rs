@@ -6,16 +6,26 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::{COMMIT_OPS_MAX, COMMIT_PIECE_BYTES};
 use haypile_base::slot::{Slot, TableId};
 use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, SlotWide, append_body};
+use haypile_storage::store::patch::is_same_place;
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect, EncodedElements};
 
 /// What a command on several shards, or on whole tables, does to one shard.
 pub struct ShardWork {
     pub origin: Origin,
+    /// An effect may be followed by its patch, which the log can take instead.
     pub operations: Vec<Operation>,
 }
 
 impl ShardWork {
+    /// What the log gets. A patch that follows no effect, because recovery has lost its base, is logged in any case.
+    pub(super) fn logged(&self, takes_patches: bool) -> impl Iterator<Item = &Operation> {
+        let is_pair = |one: &Operation, next: &Operation| matches!((one, next), (Operation::Effect(effect), Operation::Patch(patch)) if is_same_place(effect, patch));
+        self.operations
+            .chunk_by(is_pair)
+            .filter_map(move |of| if takes_patches { of.last() } else { of.first() })
+    }
+
     /// Whether it only deletes. So does the end of a distributed transaction: its effects take the place of its prepare
     /// record.
     pub fn deletes(&self) -> bool {
@@ -60,6 +70,9 @@ pub struct Encoded {
     pub deletes: bool,
     /// Its command may add data, and does more than delete on some shard.
     pub adds: bool,
+    /// Internal: the same body with patches, which the log can take instead. It fits one piece.
+    #[doc(hidden)]
+    pub patched: Option<Bytes>,
 }
 
 /// What a command does to one shard: first to whole tables, then to keys.
@@ -93,7 +106,7 @@ impl Encoded {
         let elements = effects.iter().any(|effect| matches!(effect.change, Change::Element { .. }));
         let (deletes, adds) = (own.deletes(), !own.deletes() || !others.iter().all(Work::deletes));
         let (own, tables) = (tables.len() + effects.len(), tables.to_vec());
-        Encoded { body: body.into(), own, elements, slots, tables, deletes, adds }
+        Encoded { body: body.into(), own, elements, slots, tables, deletes, adds, patched: None }
     }
 
     /// Its own operations, if they are on keys, and so few that one turn can commit those of all shards.
@@ -103,11 +116,22 @@ impl Encoded {
             && self.body.len() <= Knob::CommitPieceBytes.lower(BODY_MAX_BYTES);
         // A `ShardWork` that stores anything counts as adding data.
         (is_small && self.tables.is_empty() && (self.adds || self.deletes)).then(|| {
-            let body = BodyReader::new(self.body.clone()).expect("this node has encoded it");
-            let origin = body.origin();
-            let operations: Result<_, _> = body.take(self.own).collect();
-            ShardWork { origin, operations: operations.expect("this node has encoded them") }
+            let mut work = self.decode(&self.body);
+            let patched =
+                self.patched.iter().flat_map(|body| self.decode(body).operations.into_iter().enumerate());
+            for (at, patch) in patched.filter(|(_, of)| matches!(of, Operation::Patch(_))).rev() {
+                work.operations.insert(at + 1, patch);
+            }
+            work
         })
+    }
+
+    /// Its own operations in one of its bodies.
+    pub(crate) fn decode(&self, body: &Bytes) -> ShardWork {
+        let body = BodyReader::new(body.clone()).expect("this node has encoded it");
+        let origin = body.origin();
+        let operations: Result<_, _> = body.take(self.own).collect();
+        ShardWork { origin, operations: operations.expect("this node has encoded them") }
     }
 
     /// Puts elements of its keys before its operations.
@@ -118,7 +142,7 @@ impl Encoded {
         }
         body.reserve_exact(self.body.len());
         append_body(&mut body, &self.body);
-        Encoded { body: body.into(), own: self.own + count, elements: true, ..self }
+        Encoded { body: body.into(), own: self.own + count, elements: true, patched: None, ..self }
     }
 }
 

@@ -23,7 +23,8 @@ pub(crate) mod key_uses;
 pub mod keyset;
 pub mod latch;
 mod memtable_expiry;
-pub(crate) mod patches;
+#[doc(hidden)]
+pub mod patches;
 pub mod ready_keys;
 pub(crate) mod record_index;
 pub(crate) mod resident_limit;

@@ -5,6 +5,7 @@
 //! patch is skipped or repeats the value's history, and either way the last record leaves the last value.
 
 use super::data::Data;
+use super::encoded::is_large;
 use super::files_in_memory::known;
 use super::hot::{KnownRow, RowNameRef};
 use super::slot_table::NONE;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use haypile_base::limits::patches::{PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
 use haypile_base::{buggify, invariant, patching};
 use haypile_storage::store::effects::{BodyWriter, Operation, Origin, encode, origin, resolve_patches};
-use haypile_storage::store::tx::{Change, Effect};
+use haypile_storage::store::tx::{Change, Effect, KeyRef, Source};
 use haypile_storage::store::{
     Cached, ElementKey, ElementParts, FetchedValue, Generation, StoreError, View, Wanted, patch,
 };
@@ -55,6 +56,62 @@ impl Place {
             found => found,
         }
     }
+}
+
+/// The value of an effect, if it is worth looking for a patch.
+#[inline]
+fn large_value(effect: &Effect) -> Option<&[u8]> {
+    patch::value(effect).filter(|value| value.len() >= PATCH_MIN_BYTES || buggify!(PatchSmallValue))
+}
+
+/// The patch that gives `new`, the value of an effect. `stored` finds a base that no `earlier` effect has written.
+fn find_patch(
+    earlier: &[Effect],
+    effect: &Effect,
+    new: &[u8],
+    stored: impl FnOnce() -> Option<Bytes>,
+) -> Option<Vec<u8>> {
+    // A command that has not read the value, such as SET, makes no replica read it either.
+    let has_base = match effect.change {
+        Change::Element { .. } => effect.existed != Some(false),
+        _ => effect.existed == Some(true),
+    };
+    if !has_base {
+        return None;
+    }
+    let earlier = earlier.iter().rfind(|earlier| patch::is_same_place(earlier, effect));
+    let stored = if earlier.is_none() { stored() } else { None };
+    let base = earlier.map_or(stored.as_deref(), patch::value)?;
+    // A change capture does not remember small values.
+    let base = Some(base).filter(|base| base.len() >= new.len().min(PATCH_MIN_BYTES) / 2)?;
+    let patch = patch::between(base, new, new.len().max(PATCH_MIN_BYTES) / 2)?;
+    invariant!(patch::apply(base, &patch).is_some_and(|patched| patched == new), "a patch gives its value");
+    Some(patch)
+}
+
+/// The effects of a multi-shard transaction with patches in place of some, or None if there are no patches. `source` is
+/// what the transaction has read under its latches. Each shard still decides whether its log takes them.
+pub fn with_patches(effects: &[Effect], source: &mut dyn Source) -> Option<Vec<Operation>> {
+    if !patching::is_on() || is_large(effects) {
+        return None;
+    }
+    let mut patch_of = |at: usize| {
+        let effect = &effects[at];
+        let key = KeyRef { table: effect.table, slot: effect.slot, name: &effect.name };
+        // A base that cannot be read only means that the whole value is logged.
+        let stored = || match &effect.change {
+            Change::Element { version, sub, .. } => source.element(key, *version, sub).ok()?,
+            _ => patch::base_of(source.row(key).ok()??),
+        };
+        let patch = find_patch(&effects[..at], effect, large_value(effect)?, stored)?;
+        Some((at, Operation::Patch(patch::with_value(effect, patch.into()))))
+    };
+    let patches: Vec<_> = (0..effects.len()).filter_map(&mut patch_of).take(PATCHES_PER_RECORD_MAX).collect();
+    (!patches.is_empty()).then(|| {
+        let mut operations: Vec<_> = effects.iter().cloned().map(Operation::Effect).collect();
+        patches.into_iter().for_each(|(at, patch)| operations[at] = patch);
+        operations
+    })
 }
 
 impl Data {
@@ -118,9 +175,7 @@ impl Data {
     pub(super) fn encode(&mut self, effects: &[Effect], origin: Origin, body: &mut Vec<u8>) {
         let (mut body, mut patches) = (BodyWriter::new(body, origin), 0);
         for (at, effect) in effects.iter().enumerate() {
-            let value = patch::value(effect)
-                .filter(|value| value.len() >= PATCH_MIN_BYTES || buggify!(PatchSmallValue));
-            match value
+            match large_value(effect)
                 .filter(|_| patches < PATCHES_PER_RECORD_MAX)
                 .and_then(|new| self.patch(&effects[..at], effect, new))
             {
@@ -135,26 +190,22 @@ impl Data {
 
     #[inline(never)]
     fn patch(&mut self, earlier: &[Effect], effect: &Effect, new: &[u8]) -> Option<Vec<u8>> {
-        // A command that has not read the value, such as SET, makes no replica read it either.
-        let has_base = match effect.change {
-            Change::Element { .. } => effect.existed != Some(false),
-            _ => effect.existed == Some(true),
-        };
-        if !has_base || !self.may_patch(effect) {
+        if !self.may_patch(effect) {
             return None;
         }
-        let earlier = earlier.iter().rfind(|earlier| patch::is_same_place(earlier, effect));
-        let stored = if earlier.is_none() { self.base(effect).ok()? } else { None };
-        let base = earlier.map_or(stored.as_deref(), patch::value)?;
-        // A change capture does not remember small values.
-        let base = Some(base).filter(|base| base.len() >= new.len().min(PATCH_MIN_BYTES) / 2)?;
-        let patch = patch::between(base, new, new.len().max(PATCH_MIN_BYTES) / 2)?;
-        invariant!(
-            patch::apply(base, &patch).is_some_and(|patched| patched == new),
-            "a patch gives its value"
-        );
+        let patch = find_patch(earlier, effect, new, || self.base(effect).ok()?)?;
         self.note_patch(effect);
         Some(patch)
+    }
+
+    /// Whether the log takes the patches of a multi-shard transaction, whose operations on this shard are these. It may have
+    /// stopped since they were made. Must be called before they are applied.
+    pub(crate) fn takes_patches(&mut self, own: &[Operation]) -> bool {
+        let patches =
+            || own.iter().filter_map(|of| if let Operation::Patch(patch) = of { Some(patch) } else { None });
+        let takes = patching::is_on() && patches().all(|patch| self.may_patch(patch));
+        patches().filter(|_| takes).for_each(|patch| self.note_patch(patch));
+        takes
     }
 
     /// A primary's record without its patches, if this node's log must not have them and `may_grow`. `operations` are

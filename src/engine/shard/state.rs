@@ -404,8 +404,9 @@ impl Shard {
         self.frees_space |= self.is_full();
         let touches = self.touch_operations(&work.operations);
         self.body.clear();
+        let takes_patches = self.data.takes_patches(&work.operations);
         let mut body = BodyWriter::new(&mut self.body, work.origin);
-        for operation in work.operations.iter().chain(others.iter().flat_map(|other| &other.operations)) {
+        for operation in [work].iter().chain(others).flat_map(|work| work.logged(takes_patches)) {
             body.operation(operation);
         }
         let meta = FrameMeta { touches: &touches, txn: txn.as_ref() };

@@ -20,9 +20,10 @@ use haypile_engine::routing::access::OTHER_SLOT_COUNT;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{Computed, Fetched, OwnedCall};
 use haypile_engine::shard::encoded::{Encoded, Work};
+use haypile_engine::shard::patches::with_patches;
 use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
 use haypile_storage::store::View;
-use haypile_storage::store::effects::{Origin, SlotRange, SlotWide};
+use haypile_storage::store::effects::{self, Operation, Origin, SlotRange, SlotWide, has_patches};
 use haypile_storage::store::row::{Row, Version};
 use haypile_storage::store::tx::{
     Effect, KeyNames, KeyRef, LastChange, OwnChanges, Scope, Source, Subs, Unprepared, Visit, VisitRow,
@@ -105,25 +106,26 @@ impl Compute {
             fetched.iter_mut().filter_map(|fetched| fetched.lent.take()).map(|boxed| *boxed).collect();
         let mut changes = OwnChanges::default();
         (changes.encoded, changes.unprepared) = (Some(Box::default()), unprepared);
+        let mut patched = None;
+        let mut run_over = |source: &mut dyn Source| {
+            let ran = run_into(&call, source, scope, &mut changes)?;
+            // After a change of whole tables, the source no longer has the bases.
+            patched = ran.tables.is_empty().then(|| with_patches(&ran.effects, source)).flatten();
+            Some(ran)
+        };
         let ran = if snapshots.is_empty() {
             run(&call, &mut FetchedSource::new(fetched), scope)
         } else if fits_turn {
             let sources = fetched.iter().zip(&snapshots).map(|(sent, snapshot)| {
                 (snapshot.shard, SentRows { rows: &sent.rows, slots: &snapshot.places })
             });
-            run_into(
-                &call,
-                &mut ShardsSource::new(&map, scope.hash, sources, undeclared),
-                scope,
-                &mut changes,
-            )
+            run_over(&mut ShardsSource::new(&map, scope.hash, sources, undeclared))
         } else {
             over_snapshots(&snapshots, &[], &mut |views| {
                 let sources = views.iter().zip(&snapshots).map(|(view, snapshot)| {
                     (snapshot.shard, SnapshotSource { view, places: &snapshot.places })
                 });
-                let mut source = ShardsSource::new(&map, scope.hash, sources, undeclared);
-                let ran = run_into(&call, &mut source, scope, &mut changes)?;
+                let ran = run_over(&mut ShardsSource::new(&map, scope.hash, sources, undeclared))?;
                 Some(keeping_decisions(ran, &map, views.iter().copied().zip(&snapshots)))
             })
         };
@@ -145,6 +147,7 @@ impl Compute {
         works.retain(|_, (tables, effects)| !tables.is_empty() || !effects.is_empty());
         let origin = changes.unprepared.and_then(|of| of.origin()).unwrap_or(call.command.origin());
         let mut works = encode_works(origin, works);
+        patched.into_iter().for_each(|operations| add_patched(&mut works, origin, operations, &map));
         // A command that has failed has no work, whatever it has encoded.
         if let Some(elements) = changes.encoded.filter(|elements| elements.count > 0)
             && let Some((shard, work)) = works.pop()
@@ -219,6 +222,25 @@ pub(crate) fn encode_works(origin: Origin, works: Works) -> Vec<(ShardId, Encode
         participants.iter().map(|(_, Work { tables, effects })| Work { tables, effects }).collect();
     let participants = participants.iter().map(|(shard, work)| (*shard, Encoded::new(origin, work, &[])));
     std::iter::once((*coordinator, Encoded::new(origin, own, &others))).chain(participants).collect()
+}
+
+/// Gives the works their bodies with patches. `operations` are those of all shards.
+fn add_patched(
+    works: &mut [(ShardId, Encoded)],
+    origin: Origin,
+    mut operations: Vec<Operation>,
+    map: &SlotMap,
+) {
+    operations.sort_by_key(|operation| match operation {
+        Operation::Effect(effect) | Operation::Patch(effect) => map.shard_of(effect.slot),
+        Operation::SlotWide(_) => unreachable!("a change of whole tables has no patches"),
+    });
+    let mut rest = &operations[..];
+    for (at, (_, work)) in works.iter_mut().enumerate() {
+        let own = rest.split_off(..work.own).expect("they stand for the same effects");
+        let body = effects::encode(origin, if at == 0 { &operations } else { own });
+        work.patched = has_patches(&body).then(|| body.into());
+    }
 }
 
 /// Encodes the arrays of a reply. The replies of a block stay separate, since its EXEC may need them one by

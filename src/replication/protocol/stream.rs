@@ -395,6 +395,15 @@ impl Stream {
         self.lacking(taken, false)
     }
 
+    /// A participant record is about to be sent within its commit record. So that body decides whether the replica can
+    /// read it.
+    pub(super) fn replace_body(&mut self, participant: usize, body: &Bytes) {
+        let held = &mut self.held[participant];
+        self.held_bytes -= held_bytes(held);
+        held.body = body.clone();
+        self.held_bytes += held_bytes(held);
+    }
+
     /// The record with only those touches that the replica lacks.
     fn lacking(&mut self, record: LogRecord, with_participants: bool) -> Result<Record, Vec<DivergedSlot>> {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;

@@ -200,6 +200,7 @@ impl Primary {
             let (coordinator, commit_lsn, stream) = (record.stream, record.lsn, self.stream(shard));
             invariant!(coordinator < shard, "{coordinator:?} is the lowest shard of its transaction");
             let at = stream.find_participant(coordinator, commit_lsn).expect("`readiness` has found it");
+            stream.replace_body(at, &record.body);
             let participant = match at {
                 0 => {
                     stream.step(u64::MAX, false).map(|participant| participant.expect("no window limits it"))

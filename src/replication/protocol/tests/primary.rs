@@ -169,6 +169,31 @@ fn participant_record(lsn: u64, slot: u16, home: u16, home_lsn: u64) -> LogRecor
     LogRecord { txn: Some(txn), ..logged(lsn, slot, 1, TERM, 9) }
 }
 
+/// The replica follows only the participant's slot, which has no patch. But the commit record would be sent for it.
+#[test]
+fn a_commit_record_with_patches_is_not_sent_to_a_replica_that_cannot_read_it() {
+    let mut bench = Bench::new(2, 1 << 20);
+    bench.primary.send_no_patches();
+    bench.subscribe_to(Some(TableSlots::from([(TABLE, [Slot(6)].into_iter().collect())])), Vec::new());
+    for shard in [0, 1].map(ShardId) {
+        let upto = Lsn(10);
+        bench.handle(Event::Published { shard, lsn: upto });
+        bench.handle(Event::State { shard, positions: Vec::new(), upto });
+        bench.handle(Event::Located { shard, segments: Vec::new(), upto });
+    }
+    let mut transaction = |index: u64, body: &'static [u8]| {
+        let lsn = 10 + index;
+        let commit = LogRecord { body: Bytes::from_static(body), ..commit_record(lsn, 1, 1, lsn - 1) };
+        let part =
+            LogRecord { txn: participant_record(lsn, 6, 0, lsn).txn, ..logged(lsn, 6, index, TERM, 9) };
+        let mut actions = bench.handle(Event::Read { shard: ShardId(1), records: vec![part] });
+        actions.extend(bench.handle(Event::Read { shard: ShardId(0), records: vec![commit] }));
+        sent(&actions)
+    };
+    assert_eq!(transaction(1, &[1, 1]), [11]);
+    assert_eq!(transaction(2, &[2, 1]), [0; 0]);
+}
+
 /// Three commands, each on two shards, stand in the logs so that each would have to be sent before the next.
 #[test]
 fn commands_that_wait_for_each_other_are_sent_whole() {
