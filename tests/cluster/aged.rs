@@ -112,6 +112,9 @@ fn no_slot_is_copied_in_a_rolling_restart_or_after_a_kill() {
 fn a_kill_right_after_an_election_takes_no_opening_from_a_replica() {
     let mut cluster = Cluster::three(&["--cluster-consistency", "majority"]);
     take_writes(&cluster.nodes);
+    let (shares, first) = (shares(&cluster.tool("status").0), cluster.nodes[0].address().to_string());
+    let (_, led, _) = *shares.iter().find(|(address, ..)| *address == first).unwrap();
+    assert!(led >= 341, "{shares:?}");
     cluster.nodes[0].kill9();
     let mset = (0..200).fold("MSET".to_owned(), |all, key| format!("{all} key{key} value"));
     let mset: Vec<_> = mset.split(' ').map(|word| word.as_bytes().to_vec()).collect();
@@ -124,7 +127,7 @@ fn a_kill_right_after_an_election_takes_no_opening_from_a_replica() {
         let stored: serde_json::Value = serde_json::from_slice(&file).unwrap();
         stored["openings"].as_array().unwrap().len()
     };
-    assert_eq!(cluster.nodes[1..].iter().map(openings).collect::<Vec<_>>(), [341, 341]);
+    assert_eq!(cluster.nodes[1..].iter().map(openings).collect::<Vec<_>>(), [led, led]);
 }
 
 #[test]
