@@ -408,8 +408,9 @@ impl Stream {
     fn lacking(&mut self, record: LogRecord, with_participants: bool) -> Result<Record, Vec<DivergedSlot>> {
         let LogRecord { lsn, time_ms, mut touches, txn, body } = record;
         let copied = match origin(&body) {
+            _ if self.needs_whole_values && has_patches(&body) => true,
             Some(Origin::UNPREPARED | Origin::LARGE_VALUE) => self.is_to_earlier,
-            origin => origin == Some(Origin::COPY) || self.needs_whole_values && has_patches(&body),
+            origin => origin == Some(Origin::COPY),
         };
         let all = touches.len();
         touches.retain(|touch| self.placement.shard_of(touch.slot) == self.shard);

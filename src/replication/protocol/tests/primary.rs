@@ -14,6 +14,7 @@ use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_storage::binlog::{Lsn, Participant, Touch, Txn};
+use haypile_storage::store::effects::Origin;
 use rustc_hash::FxHashMap;
 use smallvec::smallvec;
 
@@ -172,6 +173,10 @@ fn participant_record(lsn: u64, slot: u16, home: u16, home_lsn: u64) -> LogRecor
 /// The replica follows only the participant's slot, which has no patch. But the commit record would be sent for it.
 #[test]
 fn a_commit_record_with_patches_is_not_sent_to_a_replica_that_cannot_read_it() {
+    [Origin::TRANSACTION, Origin::LARGE_VALUE].into_iter().for_each(assert_only_whole_values_are_sent);
+}
+
+fn assert_only_whole_values_are_sent(origin: Origin) {
     let mut bench = Bench::new(2, 1 << 20);
     bench.primary.send_no_patches();
     bench.subscribe_to(Some(TableSlots::from([(TABLE, [Slot(6)].into_iter().collect())])), Vec::new());
@@ -181,17 +186,17 @@ fn a_commit_record_with_patches_is_not_sent_to_a_replica_that_cannot_read_it() {
         bench.handle(Event::State { shard, positions: Vec::new(), upto });
         bench.handle(Event::Located { shard, segments: Vec::new(), upto });
     }
-    let mut transaction = |index: u64, body: &'static [u8]| {
+    let mut transaction = |index: u64, format: u8| {
         let lsn = 10 + index;
-        let commit = LogRecord { body: Bytes::from_static(body), ..commit_record(lsn, 1, 1, lsn - 1) };
+        let commit = LogRecord { body: vec![format, origin.0].into(), ..commit_record(lsn, 1, 1, lsn - 1) };
         let part =
             LogRecord { txn: participant_record(lsn, 6, 0, lsn).txn, ..logged(lsn, 6, index, TERM, 9) };
         let mut actions = bench.handle(Event::Read { shard: ShardId(1), records: vec![part] });
         actions.extend(bench.handle(Event::Read { shard: ShardId(0), records: vec![commit] }));
         sent(&actions)
     };
-    assert_eq!(transaction(1, &[1, 1]), [11]);
-    assert_eq!(transaction(2, &[2, 1]), [0; 0]);
+    assert_eq!(transaction(1, 1), [11]);
+    assert_eq!(transaction(2, 2), [0; 0]);
 }
 
 /// Three commands, each on two shards, stand in the logs so that each would have to be sent before the next.
