@@ -671,6 +671,23 @@ fn a_capture_prints_whole_values_for_patches_and_ends_them() {
     assert_eq!(info(&server, "binlog_patches"), "0");
 }
 
+/// A commit record also has the patches of other shards, whose bases may equal a value of its own shard.
+#[test]
+fn the_binlog_shows_whole_values_for_the_patches_of_a_transaction() {
+    let mut server = Server::start(Options::shards(2));
+    let (mut client, text) = (server.client(), "text".repeat(500));
+    let lines = format!(
+        "SET {{low}} {text};SET {{red}} {text};MULTI;INCR {{low}}n;APPEND {{red}} 1;EXEC;APPEND {{low}} 2"
+    );
+    lines.split(';').for_each(|line| assert_eq!(client.ask(line).error_text(), ""));
+    server.terminate();
+    let stored = Command::new(haypile_binary()).arg("binlog").arg(server.data_dir()).output().unwrap();
+    let stored = String::from_utf8_lossy(&stored.stdout);
+    let (commit, others): (Vec<_>, Vec<_>) = stored.lines().partition(|line| line.contains("\"whole\":"));
+    let has_patch = |line: &&str| line.contains("\"op\":\"patch");
+    assert!(commit.iter().any(has_patch) && !others.iter().any(has_patch), "{stored}");
+}
+
 #[test]
 fn a_capture_says_when_it_has_not_seen_the_base_of_a_patch() {
     let server = Server::start(Options::shards(1).with(&["--binlog-patches", "yes"]));

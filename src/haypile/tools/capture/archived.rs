@@ -46,7 +46,7 @@ fn of_cluster(out: &mut dyn Write, repository: &Repository, options: &Options) -
             index: record.at.index,
             term: record.at.term,
         }];
-        let body = values.expand(record.body)?;
+        let body = values.expand(&touches, record.body)?;
         // The moments have decided whether it is in the period, since its node's clock may be wrong.
         if !options.holds(since_ms, &touches) {
             return Ok(());

@@ -56,7 +56,7 @@ fn print_records(
             let Message::Record(record) = message else {
                 return Err("it contains something else than records".into());
             };
-            let body = values.expand(record.body)?;
+            let body = values.expand(&record.touches, record.body)?;
             let chosen = options.shard.is_none_or(|shard| shard == record.stream.0) && record.lsn >= from;
             if chosen && options.holds(record.time_ms, &record.touches) {
                 let (shard, lsn, time_ms) = (record.stream, record.lsn, record.time_ms);

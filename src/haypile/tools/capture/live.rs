@@ -279,7 +279,8 @@ impl<'o> Capture<'o> {
         let ShardBatch { stream, lsn, touches, body, .. } = batch;
         let lsn = Lsn(lsn);
         let failed = |error| End::Failed(format!("record {} of shard {}: {error}", lsn.0, stream.0));
-        let body = if self.options.snapshot { body } else { self.values.expand(body).map_err(failed)? };
+        let body =
+            if self.options.snapshot { body } else { self.values.expand(&touches, body).map_err(failed)? };
         let shown = Shown { shard: stream, lsn, time_ms: self.time_ms, touches: &touches, body, frame: None };
         let line = line::record(&shown, self.value_bytes()).map_err(failed)?;
         if line::has_patches(&line) {

@@ -82,7 +82,7 @@ pub(super) fn print_record(
     wanted: &Options,
     values: &mut Values,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let body = values.expand(Bytes::copy_from_slice(record.body))?;
+    let body = values.expand(record.touches, Bytes::copy_from_slice(record.body))?;
     if wanted.holds(record.time_ms, record.touches) {
         let frame = Frame { term: record.term, first: record.first, txn: record.txn };
         let shown = Shown {

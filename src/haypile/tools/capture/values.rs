@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use haypile_base::knobs;
 use haypile_base::limits::patches::{CAPTURE_VALUES_MAX_BYTES, PATCH_MIN_BYTES};
+use haypile_engine::scheduler::recovery::is_touched;
+use haypile_storage::binlog::Touch;
 use haypile_storage::store::effects::{
     BodyError, BodyReader, Operation, encode, has_patches, origin, resolve_patches,
 };
@@ -23,10 +25,11 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Takes the next record. Returns its body without the patches whose bases were seen.
-    pub fn expand(&mut self, body: Bytes) -> Result<Bytes, BodyError> {
+    /// Takes the next record. Returns its body without the patches whose bases were seen. What a commit record says
+    /// of other shards stays as it is.
+    pub fn expand(&mut self, touches: &[Touch], body: Bytes) -> Result<Bytes, BodyError> {
         let mut operations: Vec<Operation> = BodyReader::new(body.clone())?.collect::<Result<_, _>>()?;
-        for operation in operations.chunks_mut(1) {
+        for operation in operations.chunks_mut(1).filter(|of| is_touched(touches, &of[0])) {
             let Ok(_) = resolve_patches(operation, |effect| Ok::<_, Infallible>(self.take_base(effect)));
             if let [Operation::Effect(effect)] = operation {
                 patch::value(effect).into_iter().for_each(|value| self.note(value));
