@@ -6,6 +6,7 @@ use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::{Cluster, tool};
 use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk};
+use haypile_tests::small_changes::{change_all, keys, make_all};
 use haypile_tests::{args, nodes, old};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -81,11 +82,16 @@ impl Load {
     }
 }
 
+/// Also counts in a hash that is large enough for patches, and returns the difference if the two disagree.
+const INCREMENT_BOTH: &str = "redis.call('HSETNX', KEYS[2], 'text', string.rep('x', 1000))
+    local one, other = redis.call('INCR', KEYS[1]), redis.call('HINCRBY', KEYS[2], 'count', 1)
+    return one == other and one or -math.abs(one - other)";
+
 /// One writer uses scripts, one uses transactions, and the others plain commands. The last one also writes keys of several
 /// nodes, which becomes atomic during an upgrade.
 fn increment(client: &mut Client, writer: usize, key: &str) -> Value {
     match writer {
-        0 => client.must(&args!["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]),
+        0 => client.must(&args!["EVAL", INCREMENT_BOTH, "2", key, format!("{{{key}}}large")]),
         1 => {
             let exec = client.must_all(&[args!["MULTI"], args!["INCR", key], args!["EXEC"]]).remove(2);
             exec.items().first().unwrap_or(&exec).clone()
@@ -221,6 +227,47 @@ fn a_cluster_with_its_own_registry_is_upgraded_and_then_gets_one_primary() {
         let replies = ["WATCH a b", "MULTI", "SET a 1", "RENAME a b", "EXEC"].map(|line| client.ask(line));
         assert_eq!(replies[4].items(), [Value::ok(), Value::ok()], "{replies:?}");
     }
+}
+
+/// The operator turns patches on too early, so that they are written whenever the last old node is down.
+#[test]
+#[ignore = "builds an earlier version, which takes minutes"]
+fn a_cluster_without_patches_is_upgraded_while_large_values_are_changed() {
+    let options = Options { binary: Some(old::program("aa56dab6")), ..Options::shards(2) };
+    let mut cluster = Cluster::start(3, &options.with(&["--cluster-consistency", "majority"]));
+    let alone = Server::start(Options::shards(1));
+    let change = |node: &Server, rounds: std::ops::Range<usize>| {
+        [node, &alone].iter().for_each(|node| change_all(&mut node.client(), rounds.clone()));
+    };
+    let assert_right = |node: &Server| {
+        for command in keys().flat_map(|key| [args!["DUMP", key], args!["PEXPIRETIME", key]]) {
+            assert!(node.client().must(&command) == alone.client().must(&command), "{command:?}");
+        }
+    };
+    let has_patches = |node: &Server| node.client().info("binlog_patches") == 1;
+    [&cluster.nodes[0], &alone].iter().for_each(|node| make_all(&mut node.client()));
+    for at in 0..2 {
+        cluster.nodes[at].options = cluster.nodes[at].options.clone().with(&["--binlog-patches", "yes"]);
+        replace(&cluster.url, &mut cluster.nodes, at, None);
+        cluster.must("rebalance --yes");
+        change(&cluster.nodes[2], 10 + at..11 + at);
+    }
+    let copies = |nodes: &[Server]| nodes.iter().map(|node| node.client().info("copies_begun")).sum::<u64>();
+    cluster.nodes[2].terminate();
+    let before = copies(&cluster.nodes[..2]);
+    change(&cluster.nodes[0], 12..20);
+    cluster.nodes[2].restart();
+    eventually("the old node gets whole values", || copies(&cluster.nodes[..2]) > before);
+    eventually("it has everything again", || have_caught_up(&cluster.nodes));
+    (0..2).for_each(|at| empty(&cluster.url, &cluster.nodes[at], &cluster.nodes[2]));
+    assert_right(&cluster.nodes[2]);
+    change(&cluster.nodes[2], 20..22);
+
+    cluster.nodes[2].options = cluster.nodes[2].options.clone().with(&["--binlog-patches", "yes"]);
+    replace_all(&cluster.url, &mut cluster.nodes, &[None, None]);
+    assert!(cluster.nodes.iter().all(has_patches));
+    change(&cluster.nodes[0], 22..30);
+    assert_right(&cluster.nodes[0]);
 }
 
 fn start_three(registry: &Registry, program: &Path) -> [Server; 3] {
