@@ -117,10 +117,18 @@ impl HotElements {
             self.sorted_sets.lookups.hits += 1;
             return Ok(Reach::Whole);
         }
-        let Some(runs) = self.runs.entries.get(range.head()) else { return Ok(Reach::Rest(subs.clone())) };
+        let Some(mut runs) = self.runs.entries.get_mut(range.head()) else {
+            return Ok(Reach::Rest(subs.clone()));
+        };
         let reach = runs.visit(subs, visit)?;
+        runs.note_visit(&reach);
         self.runs.lookups.hits += u64::from(matches!(reach, Reach::Whole));
         Ok(reach)
+    }
+
+    /// Whether to record for `fill_runs` the scan that `visit` has just missed.
+    pub(super) fn admits_run(&self, head: &[u8]) -> bool {
+        self.runs.entries.peek(head).is_none_or(Runs::admits_scan)
     }
 
     /// Caches as a run what a scan of these subs has read in this turn. `ended` means that the scan reached the end of
@@ -132,7 +140,7 @@ impl HotElements {
         }
         if let Some(mut runs) = self.runs.entries.get_mut(range.head()) {
             if runs.bytes() >= max_bytes {
-                free(std::mem::take(&mut *runs));
+                free(runs.take());
             }
             self.runs.lookups.note_miss(passed.bytes() as u64);
             passed.end(subs, ended, &mut runs);
@@ -307,6 +315,32 @@ mod tests {
         assert_eq!(hot.element(&at), Some(Some(new)));
         hot.write(at.parts(), None);
         assert_eq!(hot.element(&at), Some(None));
+    }
+
+    /// Reads the ranges with these numbers as a handler does, and returns how many were cached anew.
+    fn cached_of(hot: &mut HotElements, numbers: impl Iterator<Item = u32>) -> usize {
+        let is_cached = |number: &u32| {
+            let subs = Subs::new(&(2 * number).to_be_bytes(), &(2 * number + 1).to_be_bytes());
+            let range = ElementRange::below(&head(), &subs);
+            let is_known = hot.visit(&range, &subs, &mut |_, _| Ok(true)).unwrap() == Reach::Whole;
+            let is_admitted = !is_known && hot.admits_run(&head());
+            if is_admitted {
+                let mut passed = Recorder::new();
+                passed.note(&subs.from, &[0; 1000]);
+                hot.fill_runs(&range, &subs, passed, true);
+            }
+            is_admitted
+        };
+        numbers.filter(is_cached).count()
+    }
+
+    #[test]
+    fn scans_that_do_not_come_again_are_seldom_cached() {
+        let mut hot = HotElements::new(16 << 20);
+        assert_eq!(cached_of(&mut hot, (0..30_000).map(|at| at / 3)), 10_000, "each is read three times");
+        let cached = cached_of(&mut hot, 10_000..50_000);
+        assert!(cached < 5_000, "{cached}");
+        assert_eq!(cached_of(&mut hot, std::iter::repeat_n(0, 20)), 1, "a hot range gets in");
     }
 
     #[test]

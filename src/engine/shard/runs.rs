@@ -27,7 +27,15 @@ pub struct Runs {
     known: BTreeMap<Sub, Sub>,
     /// The memory of the subs and values outside the trees.
     bytes: usize,
+    /// Visits that the runs have covered, and others, since they were last emptied.
+    hits: u64,
+    misses: u64,
+    /// Most visits had missed by then, as when a large collection is read at random.
+    is_thrashing: bool,
 }
+
+/// Of the scans of such a collection, one in this many is cached. So a range that becomes hot still gets in.
+const ADMITTED_ONE_IN: u64 = 16;
 
 /// How much of a range a visit has covered.
 #[derive(Debug, PartialEq)]
@@ -47,6 +55,24 @@ impl HeapBytes for Runs {
 impl Runs {
     pub fn bytes(&self) -> usize {
         self.bytes + tree_bytes(self.entries.len()) + tree_bytes(self.known.len())
+    }
+
+    pub(super) fn note_visit(&mut self, reach: &Reach) {
+        match reach {
+            Reach::Whole => self.hits += 1,
+            Reach::Rest(_) => self.misses += 1,
+        }
+    }
+
+    /// Whether to cache the scan that the last visit has missed. That costs several times as much as the scan itself.
+    pub(super) fn admits_scan(&self) -> bool {
+        !self.is_thrashing || self.misses.is_multiple_of(ADMITTED_ONE_IN)
+    }
+
+    /// Makes room, and returns what is to be freed.
+    pub(super) fn take(&mut self) -> Runs {
+        let is_thrashing = self.hits < self.misses;
+        std::mem::replace(self, Runs { is_thrashing, ..Runs::default() })
     }
 
     /// An element, if it is known: `Some(None)` if it is known not to be there.

@@ -174,7 +174,8 @@ impl<'s> TurnView<'s> {
         visit: &mut Visit<'_>,
     ) -> Result<(), Stop> {
         let (mut passed, mut wanted, mut ended) = (Recorder::new(), true, true);
-        let is_cached = expected.is_none_or(|expected| expected <= RUN_MAX_ENTRIES as u64);
+        let is_cached = expected.is_none_or(|expected| expected <= RUN_MAX_ENTRIES as u64)
+            && self.hot.elements.admits_run(range.head());
         let missed = self.files().scan(self.element_odds, self.hot, range, &mut |sub, value| {
             wanted = wanted && visit(sub, value)?;
             if is_cached {
