@@ -42,6 +42,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
+mod ahead;
 mod patches;
 mod report;
 
@@ -144,6 +145,7 @@ struct ReplicaLink {
     is_listed: bool,
     /// The replica is refused if it has diverged in one of these slots, which this node has lost.
     only_there: BTreeSet<SlotName>,
+    ahead: ahead::Ahead,
     /// `Replicas` knows which slots the replica has.
     noted_slots: bool,
     /// `Replicas` knows from which LSNs the replica needs the logs.
@@ -202,6 +204,7 @@ impl ReplicaLink {
             // A node that is loading serves only primaries that recover their own slots, and so have nothing of its.
             is_listed: is_capture || context.cores.published.is_loading(),
             only_there: BTreeSet::new(),
+            ahead: ahead::Ahead::default(),
             noted_slots: false,
             noted_needs: false,
             first_beat: if is_capture { FirstBeat::Sent } else { FirstBeat::NotDue },
@@ -306,6 +309,7 @@ impl ReplicaLink {
                 self.offer_slots(Some(subscribe.node));
                 self.machine.set_openings(self.context.cores.openings.get());
                 self.only_there = self.context.replicas.lost.kept_by(&subscribe.node, &subscribe.positions);
+                self.ahead = ahead::Ahead::new(&self.context.cores, &subscribe.positions);
             }
             if let Message::Subscribe(subscribe) = &mut message
                 && let Err(why) = failed_disk::admit(&self.context.cores, subscribe, self.attached.is_capture)
@@ -402,6 +406,9 @@ impl ReplicaLink {
             Action::Check { shard, check } => self.check(shard, check),
             Action::Trace { slots, .. } if slots.iter().any(|slot| self.only_there.contains(slot)) => {
                 self.refuse(lost_slots::refusal(self.machine.slots().is_some()));
+            }
+            Action::Trace { slots, .. } if self.ahead.has_any(&slots) => {
+                self.closed = Some(ahead::IS_AHEAD.into())
             }
             Action::Trace { shard, slots } => self.trace(shard, slots),
             Action::Copy { shard, slots, rewinds, are_new } => {
@@ -635,7 +642,8 @@ impl ReplicaLink {
     fn answered(&mut self, shard: ShardId, what: Replicated) {
         match what {
             Replicated::State { positions, upto } => {
-                self.handle(Event::State { shard, positions, upto: Lsn(upto) })
+                self.ahead.note_own(&positions);
+                self.handle(Event::State { shard, positions, upto: Lsn(upto) });
             }
             Replicated::Numbers(numbers) => {
                 self.handle(Event::Numbers { shard, numbers });
