@@ -340,14 +340,18 @@ fn a_pause_of_the_other_node_ends_no_wait() {
 /// Pauses `right`, and sends it more through `left` than its sockets take. Each client awaits 15 replies.
 fn fill_links(left: &Server, right: &Server) -> Vec<Client> {
     // One client alone may not have enough commands under way.
-    let mut writers: Vec<Client> = (0..200).map(|_| left.client()).collect();
+    let mut writers: Vec<Client> = (0..400).map(|_| left.client()).collect();
     let pushes = vec![args!["RPUSH", key("list", true), "x".repeat(4_000)]; 15];
     assert_eq!(right.client().ask("CLIENT PAUSE 600000 WRITE"), Value::ok());
-    for writer in &mut writers {
-        writer.send_all(pushes.iter().map(Vec::as_slice)).expect("it is connected");
+    // The node may take all of the first half before it stops reading. The last wait is longer than the kernel waits
+    // for a machine that is gone.
+    for (half, seconds) in writers.chunks_mut(200).zip([2, 15]) {
+        for writer in half {
+            writer.send_all(pushes.iter().map(Vec::as_slice)).expect("it is connected");
+        }
+        thread::sleep(Duration::from_secs(seconds));
     }
-    // Longer than the kernel waits for a machine that is gone.
-    thread::sleep(Duration::from_secs(15));
+    assert!(has_unread_input(right));
     writers
 }
 
@@ -361,7 +365,7 @@ fn writes_outlast_a_pause_of_the_other_node_that_fills_their_links() {
             assert_eq!(writer.read().expect("it is answered").error_text(), "");
         }
     }
-    assert_eq!(right.client().must(&args!["LLEN", key("list", true)]), Value::Int(3_000));
+    assert_eq!(right.client().must(&args!["LLEN", key("list", true)]), Value::Int(6_000));
 }
 
 /// They could overwrite what their clients have written since.
@@ -369,7 +373,6 @@ fn writes_outlast_a_pause_of_the_other_node_that_fills_their_links() {
 fn the_writes_of_full_links_that_have_ended_do_not_run_after_a_pause() {
     let (mut left, right) = pair();
     let _writers = fill_links(&left, &right);
-    assert!(has_unread_input(&right));
     let mut admin = right.client();
     assert!(admin.info("blocked_clients") > 0);
     left.kill9();
