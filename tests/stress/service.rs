@@ -564,7 +564,10 @@ impl Service {
 
     /// Whether replicas can be slower than the clients. They then have to catch up only when the clients are held.
     fn has_slow_replicas(&self) -> bool {
-        self.case.setup != Setup::Cluster && self.begins_segments_often()
+        // In a cluster the clients wait for a majority, but not for a copy that knobs hold back.
+        let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
+        let is_held_back = settings.any(|of| of.starts_with("replica-window-bytes="));
+        (self.case.setup != Setup::Cluster || is_held_back) && self.begins_segments_often()
     }
 
     /// As `await_recovery`, while the clients go on.
