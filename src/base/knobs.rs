@@ -130,6 +130,7 @@ named! {
     ArchivePieceUnderWay "archive-piece-under-way",
     ExpiredKeysFound "expired-keys-found",
     PatchAwaitsBase "patch-awaits-base",
+    PatchFlushed "patch-flushed",
 }
 
 const OFF: u64 = u64::MAX;

@@ -31,7 +31,7 @@
 //! | generation | the same for a whole slot: the key prefix of its data. Emptying a slot gives it a new generation |
 //! | time index | the column family that lists keys by their expiry time |
 //! | effect | one change of one key, independent of the command that made it: "the row is now this" |
-//! | patch | an effect in the log whose value is described by what it shares with the value before, its *base* |
+//! | patch | an effect in the log, or a merge operand in the files, whose value is described by what it shares with the value before, its *base* |
 //! | record, frame | the effects of one command in one shard's log; its encoding, with a checksum. A large record has several frames |
 //! | stable | durable, and not dependent on anything that another shard's log could still lose |
 //!
@@ -115,6 +115,9 @@
 //! - After a slot is rewound, its versions are used again, and the files may still hold garbage under them. So
 //!   until the rewind is flushed, a large commit keeps compaction from removing any element (`Store::pin`, and
 //!   `Data::rewound` in the engine).
+//! - A merge operand is ingested only once, and on top of its base. So after any loss or doubt, a memtable is
+//!   flushed with whole values (`Form` in `store/flush.rs`). Whatever reads the files skips void entries
+//!   (`store/operand.rs`).
 //! - No range tombstones are written. They slow down reads (`store/erase.rs`), and direct reads would not see
 //!   them (`store/block.rs`).
 //! - Once a store has the family of pieces, no flush puts a piece among the elements, where an older one would

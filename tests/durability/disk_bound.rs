@@ -173,6 +173,21 @@ fn deleted_collections_and_overwritten_values_make_room() {
 }
 
 #[test]
+fn rows_that_were_changed_in_part_still_count() {
+    const KEYS: usize = 800;
+    let server = bounded(2);
+    let mut client = server.client();
+    fill(&mut client, "k", 0..KEYS, VALUE_BYTES, &[]);
+    for _ in 0..4 {
+        each(&mut client, 0..KEYS, |number| args!["APPEND", format!("k{number}"), "more"]);
+        client.begin_flush();
+        std::thread::sleep(std::time::Duration::from_millis(1_500));
+    }
+    let used = client.info("used_data_bytes");
+    assert!(used > (KEYS * VALUE_BYTES * 3 / 4) as u64, "{used}");
+}
+
+#[test]
 fn a_bound_below_the_data_deletes_nothing() {
     const KEYS: usize = 6000;
     let mut server = Server::start(Options::shards(1));

@@ -1,8 +1,8 @@
-//! Small changes that are logged as whole values; patches that give another value on a replica or after a crash, also if
+//! Small changes that are logged or flushed as whole values; patches that give another value on a replica or after a crash, also if
 //! their bases are only on disk or are damaged; and patches that reach a reader which cannot apply them.
 
 use haypile_tests::args;
-use haypile_tests::damage::{flip_in, noise, wait_until_healed};
+use haypile_tests::damage::{data_files, flip_in, noise, wait_until_healed};
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::power::{files, log_dir, put_back};
 use haypile_tests::nodes::{assert_same, caught_up, contents, eventually, info, is_up, replicate};
@@ -64,6 +64,55 @@ fn a_small_change_of_any_type_logs_few_bytes_on_a_primary_and_on_its_replica() {
 #[test]
 fn a_small_change_in_a_transaction_on_several_shards_logs_few_bytes() {
     assert_changes_log_at_most(1_750, change_on_two_shards);
+}
+
+/// The second flush gives a store the format in which the later ones write patches.
+#[test]
+fn a_flush_of_small_changes_writes_few_bytes_on_a_primary_and_on_its_replica() {
+    let mut nodes = pair([2, 2]);
+    make_all(&mut nodes[0].client());
+    let mut flushed = Vec::new();
+    for (round, change) in
+        [|_: &mut Client, _: &str, _| {}, change, change, change_on_two_shards].into_iter().enumerate()
+    {
+        let before = nodes.each_ref().map(data_files);
+        keys().for_each(|key| change(&mut nodes[0].client(), key, 10 + round));
+        assert_same(&nodes[1], &nodes[0]);
+        let expected = contents(&nodes[0]);
+        nodes.iter_mut().rev().for_each(cool);
+        assert!(nodes.iter().all(|node| contents(node) == expected), "round {round}");
+        flushed.push([0, 1].map(|at| {
+            let new = data_files(&nodes[at]).into_iter().filter(|file| !before[at].contains(file));
+            new.map(|file| file.metadata().unwrap().len()).sum::<u64>()
+        }));
+    }
+    assert!(
+        [0, 1].iter().all(|at| flushed[2..].iter().all(|bytes| bytes[*at] < flushed[1][*at] / 3)),
+        "{flushed:?}"
+    );
+}
+
+#[test]
+fn a_key_whose_flushed_patch_has_lost_its_base_answers_errors_until_a_replica_heals_it() {
+    let ([mut primary, replica], value) = (pair([1, 1]), noise(3, 20_000));
+    for key in ["j", "k"] {
+        primary.client().must(&args!["SET", key, &value[usize::from(key == "j") * 10_000..]]);
+    }
+    for key in ["", "j", "k"] {
+        primary.client().must(&args!["APPEND", key, "more"]);
+        eventually("the replica follows", || caught_up(&replica, &primary));
+        cool(&mut primary);
+    }
+    assert_eq!(flip_in(&primary, &value[5_000..5_032]), 1, "only the base has these bytes");
+    cool(&mut primary);
+    let expected = Value::bulk([&value[..], b"more"].concat());
+    eventually("it is healed", || {
+        let reply = primary.client().ask("GET k");
+        assert!(reply == expected || !reply.error_text().is_empty());
+        reply == expected
+    });
+    wait_until_healed(&primary);
+    assert_same(&replica, &primary);
 }
 
 /// These go on when the disk is at its bound, and so are committed in another way.

@@ -1,9 +1,12 @@
-//! Internal: the limits of patches in the log.
+//! Internal: the limits of patches in the log and in the files.
 
 use std::time::Duration;
 
 /// A shorter value is logged whole, since a patch saves too little to make a replica read its base.
 pub const PATCH_MIN_BYTES: usize = 256;
+/// A shorter value is flushed whole, since a patch saves too little to make a lookup read another block. With 512 bytes,
+/// ZINCRBY on pages took half as much CPU time again, and wrote no less.
+pub const FLUSHED_PATCH_MIN_BYTES: usize = 2 << 10;
 /// The longest value that a patch may give. No stored value is longer.
 pub const PATCHED_MAX_BYTES: usize = 65 * 1024;
 /// Further values of a record are logged whole.

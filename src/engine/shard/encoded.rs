@@ -20,7 +20,10 @@ pub struct ShardWork {
 impl ShardWork {
     /// What the log gets. A patch that follows no effect, because recovery has lost its base, is logged in any case.
     pub(super) fn logged(&self, takes_patches: bool) -> impl Iterator<Item = &Operation> {
-        let is_pair = |one: &Operation, next: &Operation| matches!((one, next), (Operation::Effect(effect), Operation::Patch(patch)) if is_same_place(effect, patch));
+        let is_pair = |one: &Operation, next: &Operation| match (one, next) {
+            (Operation::Effect(effect), Operation::Patch(patch)) => is_same_place(effect, patch),
+            _ => false,
+        };
         self.operations
             .chunk_by(is_pair)
             .filter_map(move |of| if takes_patches { of.last() } else { of.first() })

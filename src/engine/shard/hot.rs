@@ -291,6 +291,11 @@ impl Hot {
         }
     }
 
+    /// Like `Memtable::keep_base`.
+    pub(super) fn keep_base(&mut self, name: RowNameRef<'_>, change: &Change, base: &[u8]) {
+        self.memtable.keep_base(name.incarnation, name.name, change, base);
+    }
+
     /// Whether the files have all writes to this generation.
     pub(crate) fn is_flushed(&self, generation: Generation) -> bool {
         let frozen = self.frozen.as_deref().filter(|_| !self.flushed);

@@ -1,5 +1,5 @@
-//! Logs a small change of a large value as a patch, and finds the bases of patches. Memory and files always have whole
-//! values, so nothing that reads data knows of patches.
+//! Logs a small change of a large value as a patch, and finds the bases of patches. Memory always has whole values,
+//! and RocksDB applies the patches in its files, so nothing that reads data knows of patches.
 //!
 //! Replaying a patch twice is harmless, because it applies only to its base. If the files are ahead of a record, its
 //! patch is skipped or repeats the value's history, and either way the last record leaves the last value.
@@ -10,7 +10,7 @@ use super::files_in_memory::known;
 use super::hot::{KnownRow, RowNameRef};
 use super::slot_table::NONE;
 use bytes::Bytes;
-use haypile_base::limits::patches::{PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
+use haypile_base::limits::patches::{FLUSHED_PATCH_MIN_BYTES, PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
 use haypile_base::{buggify, invariant, patching};
 use haypile_storage::store::effects::{BodyWriter, Operation, Origin, encode, origin, resolve_patches};
 use haypile_storage::store::tx::{Change, Effect, KeyRef, Source};
@@ -64,6 +64,14 @@ fn large_value(effect: &Effect) -> Option<&[u8]> {
     patch::value(effect).filter(|value| value.len() >= PATCH_MIN_BYTES || buggify!(PatchSmallValue))
 }
 
+/// A command that has not read the value, such as SET, makes no replica read it either.
+fn has_base(effect: &Effect) -> bool {
+    match effect.change {
+        Change::Element { .. } => effect.existed != Some(false),
+        _ => effect.existed == Some(true),
+    }
+}
+
 /// The patch that gives `new`, the value of an effect. `stored` finds a base that no `earlier` effect has written.
 fn find_patch(
     earlier: &[Effect],
@@ -71,14 +79,6 @@ fn find_patch(
     new: &[u8],
     stored: impl FnOnce() -> Option<Bytes>,
 ) -> Option<Vec<u8>> {
-    // A command that has not read the value, such as SET, makes no replica read it either.
-    let has_base = match effect.change {
-        Change::Element { .. } => effect.existed != Some(false),
-        _ => effect.existed == Some(true),
-    };
-    if !has_base {
-        return None;
-    }
     let earlier = earlier.iter().rfind(|earlier| patch::is_same_place(earlier, effect));
     let stored = if earlier.is_none() { stored() } else { None };
     let base = earlier.map_or(stored.as_deref(), patch::value)?;
@@ -103,7 +103,8 @@ pub fn with_patches(effects: &[Effect], source: &mut dyn Source) -> Option<Vec<O
             Change::Element { version, sub, .. } => source.element(key, *version, sub).ok()?,
             _ => patch::base_of(source.row(key).ok()??),
         };
-        let patch = find_patch(&effects[..at], effect, large_value(effect)?, stored)?;
+        let patch =
+            find_patch(&effects[..at], effect, large_value(effect).filter(|_| has_base(effect))?, stored)?;
         Some((at, Operation::Patch(patch::with_value(effect, patch.into()))))
     };
     let patches: Vec<_> = (0..effects.len()).filter_map(&mut patch_of).take(PATCHES_PER_RECORD_MAX).collect();
@@ -170,6 +171,21 @@ impl Data {
         }
     }
 
+    /// Lets the next flush write a patch too, if `base` is that of this one. The effect must not be applied yet.
+    pub(crate) fn keep_base(&mut self, effect: &Effect, patch: &[u8], base: &[u8]) {
+        let name = RowNameRef { incarnation: self.generation_of(effect), name: &effect.name };
+        if (base.len() >= FLUSHED_PATCH_MIN_BYTES || buggify!(PatchSmallValue))
+            && !self.hot.is_in_current_memtable(name, &effect.change)
+            // Under a bound on the disk, the old row counts as freed.
+            && (self.freed.is_none() || matches!(effect.change, Change::Element { .. }))
+            && patching::is_on()
+            && self.store.takes_operands()
+            && patch::base_hash(patch) == Some(patch::hash(base))
+        {
+            self.hot.keep_base(name, &effect.change, base);
+        }
+    }
+
     /// Encodes the effects of a command before they are applied.
     #[inline]
     pub(super) fn encode(&mut self, effects: &[Effect], origin: Origin, body: &mut Vec<u8>) {
@@ -190,11 +206,16 @@ impl Data {
 
     #[inline(never)]
     fn patch(&mut self, earlier: &[Effect], effect: &Effect, new: &[u8]) -> Option<Vec<u8>> {
-        if !self.may_patch(effect) {
+        if !has_base(effect) || !self.may_patch(effect) {
             return None;
         }
-        let patch = find_patch(earlier, effect, new, || self.base(effect).ok()?)?;
+        let mut stored = None;
+        let patch = find_patch(earlier, effect, new, || {
+            stored = self.base(effect).ok()?;
+            stored.clone()
+        })?;
         self.note_patch(effect);
+        stored.inspect(|base| self.keep_base(effect, &patch, base));
         Some(patch)
     }
 
@@ -204,7 +225,12 @@ impl Data {
         let patches =
             || own.iter().filter_map(|of| if let Operation::Patch(patch) = of { Some(patch) } else { None });
         let takes = patching::is_on() && patches().all(|patch| self.may_patch(patch));
-        patches().filter(|_| takes).for_each(|patch| self.note_patch(patch));
+        for effect in patches().filter(|_| takes) {
+            self.note_patch(effect);
+            if let (Some(patch), Ok(Some(base))) = (patch::value(effect), self.base(effect)) {
+                self.keep_base(effect, patch, &base);
+            }
+        }
         takes
     }
 

@@ -4,8 +4,8 @@
 //! cache contains the key, that entry is the answer, and a second search by RocksDB would only double the
 //! time. Unusual or damaged blocks are left to RocksDB.
 //!
-//! This holds only for reads without a snapshot, and only while stores use no range tombstones and no merge
-//! operators. A file counts as unusual unless it matches `options.rs` (format 6, XXH3, hash indexes, no
+//! This holds only for reads without a snapshot that have met no merge operand, and only while stores use no
+//! range tombstones. A file counts as unusual unless it matches `options.rs` (format 6, XXH3, hash indexes, no
 //! dictionaries). The code depends on RocksDB's block format, so test it after each upgrade of RocksDB.
 
 use super::varint;
@@ -20,6 +20,7 @@ pub(super) const ZSTD: u8 = 7;
 /// RocksDB's ids of entry types.
 pub(super) const DELETION: u8 = 0;
 pub(super) const VALUE: u8 = 1;
+pub(super) const MERGE: u8 = 2;
 /// Each key is followed by the entry's type and sequence number.
 pub(super) const KEY_END_BYTES: usize = 8;
 /// Each block is followed by its compression type and checksum.

@@ -6,10 +6,13 @@ use super::fetched::{FetchedRange, FetchedValue};
 use super::key::{ElementRange, Want, Wanted};
 use super::lookup::{Cached, find};
 use super::open_db::OpenDb;
+use super::operand::is_void;
+use super::operand_count::operands_met;
 use super::scan::{Step, View};
 use haypile_base::error::Stop;
 use haypile_base::value::copied;
 use rocksdb::ReadTier;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an element is assumed to take in one file until some have been read. Most collections lie in several files.
@@ -21,13 +24,21 @@ pub struct ColdRead {
     wanted: Wanted,
     /// The store had lost ranges, in which a tombstone does not mean that its key was deleted.
     has_lost: bool,
+    /// The last run has met a merge operand, so what it lacks is not the newest entry of its key.
+    has_met_operand: AtomicBool,
     /// What earlier runs have read of a range. Only the thread that runs the read uses it.
     so_far: Mutex<Option<Box<FetchedRange>>>,
 }
 
 impl ColdRead {
     pub(super) fn new(open: Arc<OpenDb>, wanted: Wanted) -> ColdRead {
-        ColdRead { has_lost: !open.db.lost.get().is_empty(), open, wanted, so_far: Mutex::default() }
+        ColdRead {
+            has_lost: !open.db.lost.get().is_empty(),
+            open,
+            wanted,
+            has_met_operand: AtomicBool::new(false),
+            so_far: Mutex::default(),
+        }
     }
 
     /// It is about one row or element, so it needs few blocks.
@@ -41,8 +52,10 @@ impl ColdRead {
         for want in &self.wanted.0 {
             match want {
                 Want::Key(family, key) => {
-                    let db = &self.open.db;
-                    let found = match find(db, &db.lost.get(), &self.open.read, *family, key)? {
+                    let (db, met) = (&self.open.db, operands_met());
+                    let found = find(db, &db.lost.get(), &self.open.read, *family, key);
+                    self.has_met_operand.store(operands_met() != met, Relaxed);
+                    let found = match found? {
                         Cached::Found(found) => Some(copied(&found)),
                         Cached::Absent => None,
                         Cached::Miss => unreachable!("only cache-only reads miss"),
@@ -62,8 +75,11 @@ impl ColdRead {
     /// not get. `salt` comes from a block of the same file that RocksDB has accepted.
     pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
         let [Want::Key(family, key)] = &self.wanted.0[..] else { return None };
+        if self.has_met_operand.load(Relaxed) {
+            return None;
+        }
         let mut fetched = FetchedValue::default();
-        let found = block.find(salt, key, |value| value.map(copied))?;
+        let found = block.find(salt, key, |value| value.filter(|value| !is_void(value)).map(copied))?;
         if found.is_none() && self.has_lost {
             return None;
         }

@@ -9,6 +9,7 @@ use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
 use super::lookup::{has_marker, is_past};
 use super::memtable::Memtable;
+use super::operand::is_void;
 use super::pins::Pins;
 use super::row::Version;
 use super::stale_expiries::StaleExpiries;
@@ -226,9 +227,9 @@ impl Filter {
 }
 
 impl CompactionFilter for Filter {
-    fn filter(&mut self, _level: u32, key: &[u8], _value: &[u8]) -> Decision {
+    fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
         yielding::step();
-        if self.is_garbage(key) { Decision::Remove } else { Decision::Keep }
+        if is_void(value) || self.is_garbage(key) { Decision::Remove } else { Decision::Keep }
     }
 
     fn name(&self) -> &CStr {

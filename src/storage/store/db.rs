@@ -11,7 +11,7 @@ use super::damage::lost::Lost;
 use super::damage::replace::replace_suspects;
 use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::files::Files;
-use super::flush::{FlushJob, FrozenMemtable, IngestJob, MemtableFiles};
+use super::flush::{FlushJob, Form, FrozenMemtable, IngestJob, MemtableFiles};
 use super::ingest::{CopiedFiles, Piece, PrepareIngestJob};
 use super::key::{ElementKey, Family, Generation, Wanted, row_key, system};
 use super::lookup::{Cached, get_element, get_row, reading, slot_entries};
@@ -25,7 +25,10 @@ use super::scan::View;
 use super::slots::{SlotCounts, SlotEntry};
 use super::system_rows::SystemRows;
 use super::transaction_records::Marker;
-use super::{DIRECTORY_FORMAT, FORMAT_MAX, SharedMemory, StoreError, StoreOptions, WITH_MARKERS, WITH_PAGES};
+use super::{
+    DIRECTORY_FORMAT, FORMAT_MAX, SharedMemory, StoreError, StoreOptions, WITH_MARKERS, WITH_OPERANDS,
+    WITH_PAGES, operand,
+};
 use bytes::Bytes;
 use haypile_base::metrics::shard::FileStats;
 use haypile_base::paging;
@@ -38,6 +41,7 @@ use rocksdb::{ReadOptions, ReadTier, WriteOptions};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// How far RocksDB is behind with compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,8 +78,12 @@ impl Store {
     /// call it.
     pub fn open(dir: &Path, options: &StoreOptions, shared: &SharedMemory) -> Result<Store, StoreError> {
         directories::settle(dir).map_err(StoreError::of_io("ending a repair"))?;
-        let setup =
-            Arc::new(Setup { home: dir.to_owned(), options: options.clone(), shared: shared.clone() });
+        let setup = Arc::new(Setup {
+            home: dir.to_owned(),
+            options: options.clone(),
+            shared: shared.clone(),
+            has_lost: AtomicBool::new(false),
+        });
         Store::open_repairing(dir, dir, 0, || OpenDb::open(dir, setup.clone(), Arc::default(), None))
     }
 
@@ -229,7 +237,22 @@ impl Store {
 
     /// A job that writes a memtable to files. `number` is as for `prepare_ingest_job`.
     pub fn flush_job(&self, number: u64, frozen: Arc<FrozenMemtable>) -> FlushJob {
-        FlushJob { open: self.open.clone(), number, frozen }
+        FlushJob {
+            open: self.open.clone(),
+            number,
+            frozen,
+            form: if self.takes_operands() && self.open.has_format_of_operands() {
+                Form::Patched
+            } else {
+                Form::Whole
+            },
+        }
+    }
+
+    /// Internal: whether a flush uses the bases that a memtable keeps.
+    #[doc(hidden)]
+    pub fn takes_operands(&self) -> bool {
+        self.open.setup.takes_operands()
     }
 
     /// A job that has RocksDB ingest the files of a memtable, and then those of copied slots. The log must be
@@ -326,6 +349,9 @@ impl Store {
                 }
                 if (found - DIRECTORY_FORMAT) & WITH_MARKERS != 0 {
                     Marker::note_stored();
+                }
+                if (found - DIRECTORY_FORMAT) & WITH_OPERANDS != 0 {
+                    operand::note_stored();
                 }
                 Ok(())
             }

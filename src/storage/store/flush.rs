@@ -13,15 +13,17 @@ use super::full_disk::is_out_of_space;
 use super::ingest::{self, CopiedFiles, NotIngested};
 use super::key::{Family, Generation, Key, element_key, is_piece, row_key, time_key};
 use super::lookup::{Cached, find, reading};
-use super::memtable::Memtable;
+use super::memtable::{Bases, Memtable, SortedKeys};
 use super::name_tables::{NameTables, NextTables};
 use super::open_db::OpenDb;
+use super::operand;
+use super::patch::row_value;
 use super::reader::ReadersBefore;
 use super::sst::{SstWriter, discard};
 use super::system_rows::SystemRows;
 use super::wide_files::{needs_placeholders, write_placeholders};
-use haypile_base::invariant;
 use haypile_base::util::yielding;
+use haypile_base::{invariant, sometimes};
 use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,8 +65,11 @@ struct Contents {
     /// Key ranges of the other column families that consist mostly of deletions.
     deleted_ranges: Vec<(Family, Key, Key)>,
     piece_bytes: usize,
+    has_operands: bool,
     /// By `Family`: the first and the last key of its file.
     ranges: Box<[(Key, Key); Family::ALL.len()]>,
+    /// By `Family`: as `SstWriter::whole_key`.
+    whole_keys: Box<[Key; Family::ALL.len()]>,
     sizes: FlushSizes,
 }
 
@@ -73,8 +78,12 @@ pub struct MemtableFiles {
     files: Vec<(Family, PathBuf)>,
     contents: Contents,
     frozen: Arc<FrozenMemtable>,
-    /// That of the `FlushJob`. None once they were written a second time.
-    number: Option<u64>,
+    /// That of the `FlushJob`.
+    number: u64,
+    /// One of them was found damaged.
+    is_written_again: bool,
+    /// They must be written again without operands, and the disk was too full for that.
+    lacks_room: bool,
     /// Held from the ingestion of the first file until that of the last.
     pub(super) ingest_guard: Option<IngestGuard>,
     /// Since when a damaged file of the store has kept RocksDB from ingesting them.
@@ -85,6 +94,12 @@ impl MemtableFiles {
     /// Whether they wait for `Repairs::repair`.
     pub fn have_met_damage(&self) -> bool {
         self.damaged_since.is_some()
+    }
+
+    /// Internal: whether the next try needs space for new files.
+    #[doc(hidden)]
+    pub fn lack_room(&self) -> bool {
+        self.lacks_room
     }
 
     /// Whether RocksDB may have some of them already.
@@ -113,6 +128,15 @@ pub struct FlushJob {
     /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
     pub(super) frozen: Arc<FrozenMemtable>,
+    pub(super) form: Form,
+}
+
+/// How a flush writes the values that were changed in parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// As merge operands. Such files must be ingested only once, and on top of their bases.
+    Patched,
+    Whole,
 }
 
 impl FlushJob {
@@ -135,8 +159,17 @@ impl FlushJob {
         match written.and_then(|contents| Ok((contents, file_bytes?))) {
             Ok((mut contents, file_bytes)) => {
                 contents.sizes.compress_to(file_bytes);
-                let (frozen, number) = (self.frozen.clone(), Some(self.number));
-                Ok(MemtableFiles { files, contents, frozen, number, ingest_guard: None, damaged_since: None })
+                let (frozen, number) = (self.frozen.clone(), self.number);
+                Ok(MemtableFiles {
+                    files,
+                    contents,
+                    frozen,
+                    number,
+                    is_written_again: false,
+                    lacks_room: false,
+                    ingest_guard: None,
+                    damaged_since: None,
+                })
             }
             Err(cause) => {
                 files.iter().for_each(|(_, path)| discard(path));
@@ -151,12 +184,11 @@ impl FlushJob {
     fn write(&self, [rows, elements, times, pieces]: &mut [Option<PathBuf>; 4]) -> Result<Contents, String> {
         let FrozenMemtable { memtable, own_rows, .. } = &*self.frozen;
         let file = |family: Family, made| {
-            let name = format!("memtable-{}.{}", self.number, family.name());
+            let name = format!("memtable-{}-{:?}.{}", self.number, self.form, family.name());
             self.open.sst_builder.writer(self.open.sst_builder.fresh(family), family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
         let (mut pieces, mut piece_bytes) = (file(Family::Piece, pieces), 0);
-        let has_piece_family = self.open.db.has(Family::Piece);
         let (mut encoded, mut entries, mut sizes) = (Vec::new(), Vec::new(), FlushSizes::default());
         // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
         let (cache_only, mut deleted_rows) = (reading(ReadTier::BlockCache), 0);
@@ -169,15 +201,17 @@ impl FlushJob {
         sizes.note_system_rows(rows.written_bytes());
         for (generation, keys) in memtable.sorted() {
             invariant!(generation != Generation::SYSTEM, "no key is stored among the system rows");
-            let mut own = GenerationSizes::default();
+            let (mut own, bases) = (GenerationSizes::default(), self.bases(generation));
             for (name, written) in keys.rows() {
                 let key = row_key(generation, name);
                 match &written.row {
                     Some(Some(row)) => {
                         encoded.clear();
                         row.encode_into(&mut encoded);
-                        rows.put(&key, &encoded)?;
-                        own.note(&key, Some(&encoded));
+                        let operand = bases.and_then(|bases| {
+                            self.operand(bases, Family::Row, &key, &encoded, row_value(row)?)
+                        });
+                        put(&mut rows, &mut own, &key, &encoded, operand)?;
                         let expiring = row.expire_ms.into_iter().chain(row.field_expire_ms);
                         entries.extend(
                             expiring.map(|expire_ms| (expire_ms, generation, &name[..], IndexChange::In)),
@@ -191,31 +225,92 @@ impl FlushJob {
                     Some(None) | None => {}
                 }
             }
-            for (name, version, element) in keys.elements() {
-                let key = element_key(generation, name, version, element.sub());
-                let is_piece = is_piece(element.sub());
-                piece_bytes += element.value().filter(|_| is_piece).map_or(0, <[u8]>::len);
-                own.note(&key, element.value());
-                own.deleted_elements += u64::from(element.value().is_none());
-                match (element.value(), is_piece && has_piece_family) {
-                    (Some(value), false) => elements.put(&key, value)?,
-                    (Some(value), true) => pieces.put(&key, value)?,
-                    (None, false) => elements.delete(&key)?,
-                    // Otherwise a piece from before the family was created would come back.
-                    (None, true) => pieces.delete(&key).and_then(|()| elements.delete(&key))?,
-                }
-            }
+            piece_bytes += self.write_elements((generation, keys), [&mut elements, &mut pieces], &mut own)?;
             sizes.generations.push((generation, own));
         }
         [&mut rows, &mut elements, &mut pieces].into_iter().try_for_each(SstWriter::finish)?;
+        let has_operands = [&rows, &elements, &pieces].into_iter().any(SstWriter::has_operands);
         let mut times = file(Family::Time, times);
         self.write_time_index(entries, &mut times)?;
+        let whole_keys = Box::new([&rows, &elements, &times, &pieces].map(SstWriter::whole_key));
         let deleted = [(Family::Element, elements.deleted), (Family::Time, times.deleted)].into_iter();
         let deleted =
             deleted.flat_map(|(family, ranges)| ranges.into_iter().map(move |of| (family, of.from, of.to)));
         let blocks = [(Family::Row, rows.blocks), (Family::Element, elements.blocks)];
         let ranges = Box::new([rows.range, elements.range, times.range, pieces.range]);
-        Ok(Contents { blocks, deleted_rows, deleted_ranges: deleted.collect(), piece_bytes, ranges, sizes })
+        Ok(Contents {
+            blocks,
+            deleted_rows,
+            deleted_ranges: deleted.collect(),
+            piece_bytes,
+            has_operands,
+            ranges,
+            whole_keys,
+            sizes,
+        })
+    }
+
+    /// Returns the bytes of the pieces among them.
+    fn write_elements(
+        &self,
+        (generation, keys): (Generation, SortedKeys<'_>),
+        [elements, pieces]: [&mut SstWriter<'_>; 2],
+        own: &mut GenerationSizes,
+    ) -> Result<usize, String> {
+        let (has_piece_family, bases, mut piece_bytes) =
+            (self.open.db.has(Family::Piece), self.bases(generation), 0);
+        for (name, version, element) in keys.elements() {
+            let key = element_key(generation, name, version, element.sub());
+            let is_piece = is_piece(element.sub());
+            piece_bytes += element.value().filter(|_| is_piece).map_or(0, <[u8]>::len);
+            let family = if is_piece && has_piece_family { Family::Piece } else { Family::Element };
+            if let Some(value) = element.value() {
+                let file = if family == Family::Piece { &mut *pieces } else { &mut *elements };
+                let operand = bases.and_then(|bases| self.operand(bases, family, &key, value, value));
+                put(file, own, &key, value, operand)?;
+                continue;
+            }
+            own.note(&key, None);
+            own.deleted_elements += 1;
+            // In both families, or a piece from before that of pieces was created would come back.
+            elements.delete(&key)?;
+            if family == Family::Piece {
+                pieces.delete(&key)?;
+            }
+        }
+        Ok(piece_bytes)
+    }
+
+    fn bases(&self, generation: Generation) -> Option<&Bases> {
+        self.frozen.memtable.bases(generation).filter(|_| self.form == Form::Patched)
+    }
+
+    /// What stands for an entry that ends with `value`, if it is not written whole.
+    fn operand(
+        &self,
+        bases: &Bases,
+        family: Family,
+        key: &Key,
+        entry: &[u8],
+        value: &[u8],
+    ) -> Option<Vec<u8>> {
+        let db = &self.open.db;
+        let stored = || db.get_pinned_cf_opt(db.family(family), key, &self.open.read);
+        let operand = operand::between(bases.get(family, key)?, entry, value)?;
+        // A piece that was written before its family was created is in another one.
+        if family == Family::Piece && db.key_may_exist_cf(db.family(Family::Element), key) {
+            stored().ok().flatten()?;
+        }
+        invariant!(
+            stored()
+                .ok()
+                .is_none_or(|older| older.and_then(|older| operand::apply(&older, &operand)).as_deref()
+                    == Some(entry))
+                || !self.open.setup.takes_operands(),
+            "the files have the base of an operand"
+        );
+        sometimes!(PatchFlushed);
+        Some(operand)
     }
 
     fn write_time_index<'m>(
@@ -238,6 +333,21 @@ impl FlushJob {
             }
         }
         file.finish()
+    }
+}
+
+fn put(
+    file: &mut SstWriter<'_>,
+    sizes: &mut GenerationSizes,
+    key: &Key,
+    entry: &[u8],
+    operand: Option<Vec<u8>>,
+) -> Result<(), String> {
+    let operand = operand.filter(|_| file.takes_operands());
+    sizes.note(key, Some(operand.as_deref().unwrap_or(entry)));
+    match operand {
+        Some(operand) => file.merge(key, &operand),
+        None => file.put(key, entry),
     }
 }
 
@@ -271,6 +381,16 @@ impl IngestJob {
             matches!(self.files.files.last(), Some((Family::Row, _))),
             "the rows, which complete a flush, are ingested last"
         );
+        if self.files.contents.has_operands && !self.open.setup.takes_operands() {
+            match self.write_whole() {
+                Ok(()) => {}
+                Err(WriteError::NoRoom) => {
+                    (self.files.lacks_room, self.files.damaged_since) = (true, None);
+                    return Ok(Ingested::Later { files: self.files, copied: self.copied });
+                }
+                Err(WriteError::Fault(error)) => return Err(error),
+            }
+        }
         self.files.frozen.readers.keep_state(&self.open);
         let memtable = Some(self.files.frozen.memtable.clone());
         self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state, memtable));
@@ -314,26 +434,33 @@ impl IngestJob {
     /// again, as after a crash.
     fn write_again(&mut self, error: StoreError) -> Result<(), StoreError> {
         let is_own = matches!(&error, StoreError::RocksDb { cause, .. } if cause.contains("Corruption"));
-        let Some(number) = self.files.number.take().filter(|_| is_own && !error.is_damage()) else {
+        if !is_own || error.is_damage() || std::mem::replace(&mut self.files.is_written_again, true) {
             return Err(error);
-        };
+        }
         tracing::error!(%error, "a memtable is written to files again");
-        self.files.files.iter().for_each(|(_, path)| discard(path));
-        let written = FlushJob { open: self.open.clone(), number, frozen: self.files.frozen.clone() }.run();
-        let MemtableFiles { files, contents, .. } = written.map_err(|again| match again {
+        self.files.files.drain(..).for_each(|(_, path)| discard(&path));
+        self.write_whole().map_err(|again| match again {
             WriteError::NoRoom => error,
             WriteError::Fault(again) => again,
-        })?;
-        (self.files.files, self.files.contents) = (files, contents);
+        })
+    }
+
+    /// Replaces the files by ones without merge operands, which need nothing of the store's files.
+    fn write_whole(&mut self) -> Result<(), WriteError> {
+        let (open, frozen) = (self.open.clone(), self.files.frozen.clone());
+        let MemtableFiles { files, contents, .. } =
+            FlushJob { open, number: self.files.number, frozen, form: Form::Whole }.run()?;
+        std::mem::replace(&mut self.files.files, files).iter().for_each(|(_, path)| discard(path));
+        self.files.contents = contents;
         Ok(())
     }
 
     fn ingest(&self, family: Family, path: &Path) -> Result<(), StoreError> {
         const DOING: &str = "ingesting a memtable's files";
         let range = &self.files.contents.ranges[family as usize];
-        let mut placeholders = [None, None];
+        let (key, mut placeholders) = (&self.files.contents.whole_keys[family as usize], [None, None]);
         let written = match needs_placeholders(&self.open, family, range)? {
-            true => write_placeholders(&self.open.sst_builder, family, &range.1, &mut placeholders),
+            true => write_placeholders(&self.open.sst_builder, family, key, &mut placeholders),
             false => Ok(()),
         };
         let placeholders = placeholders.iter().filter_map(Option::as_deref);

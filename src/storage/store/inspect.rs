@@ -10,6 +10,7 @@ use super::damage::table::{FileError, verify_file};
 use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
 use super::lookup::slot_entries;
+use super::operand::is_void;
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
@@ -168,7 +169,10 @@ impl Inspected {
             read.set_iterate_upper_bound(to.clone());
             let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
             iter.seek(&from);
-            while iter.item().is_some_and(|(key, value)| visit(&key[size_of::<Generation>()..], value)) {
+            while iter
+                .item()
+                .is_some_and(|(key, value)| is_void(value) || visit(&key[size_of::<Generation>()..], value))
+            {
                 iter.next();
             }
             iter.status().map_err(StoreError::of("reading the store"))?;
@@ -187,7 +191,9 @@ impl Inspected {
         let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
         iter.seek_to_first();
         while let Some((key, value)) = iter.item() {
-            look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;
+            if !is_void(value) {
+                look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;
+            }
             iter.next();
         }
         iter.status().map_err(StoreError::of("reading the store"))

@@ -6,6 +6,7 @@ use super::families::Database;
 use super::key::{
     ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_element_key, split_row_key, system,
 };
+use super::operand::is_void;
 use super::row::{Row, Version};
 use super::slots::SlotEntry;
 use super::transaction_records::{BEHIND_PREFIX, Marker, PREFIX, is_marker_of};
@@ -39,9 +40,9 @@ pub(super) fn find<'d>(
     key: &[u8],
 ) -> Result<Cached<DBPinnableSlice<'d>>, StoreError> {
     let look = |family| match db.get_pinned_cf_opt(db.family(family), key, read) {
-        Ok(Some(found)) => Ok(Cached::Found(found)),
-        Ok(None) if lost.has(family, key) => Err(StoreError::Lost),
-        Ok(None) => Ok(Cached::Absent),
+        Ok(Some(found)) if !is_void(&found) => Ok(Cached::Found(found)),
+        Ok(_) if lost.has(family, key) => Err(StoreError::Lost),
+        Ok(_) => Ok(Cached::Absent),
         Err(error) if error.kind() == ErrorKind::Incomplete => Ok(Cached::Miss),
         Err(error) => Err(StoreError::of("reading from disk")(error)),
     };

@@ -5,15 +5,18 @@
 //! chunk is copied on write while it is shared. Elements are kept in order, because commands read ranges of
 //! them.
 
+mod bases;
 mod elements;
 mod heap;
 mod in_order;
 mod prefetch;
 mod written;
 
-use super::key::{ElementParts, ElementRange, Generation, split_element_key};
+use super::key::{ElementParts, ElementRange, Family, Generation, element_key, row_key, split_element_key};
+use super::operand;
 use super::row::{Kind, Row, Version};
-use super::tx::{Visit, overlaid};
+use super::tx::{Change, Visit, overlaid};
+pub(super) use bases::Bases;
 use bytes::Bytes;
 pub use elements::{Element, ElementTrace, Elements, find_sub, head_of_sub};
 use foldhash::fast::RandomState;
@@ -48,6 +51,8 @@ const CHUNK_NAMES: usize = 512;
 #[derive(Clone, Default)]
 pub struct Memtable {
     generations: FxHashMap<Generation, Shared<Keys>>,
+    /// No snapshot shares them.
+    bases: FxHashMap<Generation, Bases>,
     hasher: RandomState,
     bytes: usize,
     /// The time of what is written next, in seconds since the epoch.
@@ -235,11 +240,30 @@ impl Memtable {
         })
     }
 
+    /// Internal: lets the flush write the row or the element of this change as a patch. `base` must be the value that it had
+    /// before this memtable.
+    #[doc(hidden)]
+    pub fn keep_base(&mut self, generation: Generation, name: &[u8], change: &Change, base: &[u8]) {
+        let (family, key) = match change {
+            Change::Element { version, sub, .. } => {
+                (Family::Element, element_key(generation, name, *version, sub))
+            }
+            Change::Put(_) | Change::Delete => (Family::Row, row_key(generation, name)),
+        };
+        operand::note_stored();
+        self.bytes += self.bases.entry(generation).or_default().keep(family, key, base);
+    }
+
+    pub(super) fn bases(&self, generation: Generation) -> Option<&Bases> {
+        self.bases.get(&generation)
+    }
+
     /// Forgets everything of a generation that no slot uses any more.
     pub fn forget(&mut self, generation: Generation) -> Option<impl Send + use<>> {
+        let bases = self.bases.remove(&generation).inspect(|bases| self.bytes -= bases.bytes);
         let keys = self.generations.remove(&generation)?;
         self.bytes -= keys.bytes;
-        Some(keys)
+        Some((keys, bases))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -251,7 +275,7 @@ impl Memtable {
         self.bytes
     }
 
-    /// The part of `bytes` that one generation takes.
+    /// The part of `bytes` that the writes to one generation take.
     pub fn bytes_of(&self, generation: Generation) -> usize {
         self.generations.get(&generation).map_or(0, |keys| keys.bytes)
     }

@@ -34,6 +34,8 @@ mod memtable;
 mod merged;
 mod name_tables;
 mod open_db;
+mod operand;
+mod operand_count;
 mod options;
 /// Internal.
 #[doc(hidden)]
@@ -106,10 +108,11 @@ pub use system_rows::SystemRows;
 
 /// Version of a new store's directory as a whole. See FORMAT.md.
 pub const DIRECTORY_FORMAT: u32 = 1;
-/// Added to it if the store's node has had sorted sets in pages, and markers of unprepared elements.
+/// Added to it if the store's node has had sorted sets in pages, markers of unprepared elements, and merge operands.
 const WITH_PAGES: u32 = 1;
 const WITH_MARKERS: u32 = 2;
-const FORMAT_MAX: u32 = DIRECTORY_FORMAT + WITH_PAGES + WITH_MARKERS;
+const WITH_OPERANDS: u32 = 4;
+const FORMAT_MAX: u32 = DIRECTORY_FORMAT + WITH_PAGES + WITH_MARKERS + WITH_OPERANDS;
 
 /// Why a store operation failed. Never caused by a client's mistake.
 #[derive(Debug, thiserror::Error)]

@@ -15,14 +15,14 @@ use super::pins::{Keeps, PinEntry};
 use super::sizes::{Sizes, count_files};
 use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
-use super::{StoreError, full_disk, kept_files, torn_manifest};
+use super::{DIRECTORY_FORMAT, StoreError, WITH_OPERANDS, full_disk, kept_files, torn_manifest};
 use haypile_base::util::fast_paths::FastPath;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
 use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Subdirectory of the store in which new files are built.
@@ -61,6 +61,15 @@ pub(super) struct Setup {
     pub home: PathBuf,
     pub options: StoreOptions,
     pub shared: SharedMemory,
+    /// Whether one of them has had lost ranges.
+    pub has_lost: AtomicBool,
+}
+
+impl Setup {
+    /// After a loss, and even after a salvage, memory may hold values that the files lack. So these cannot be bases.
+    pub fn takes_operands(&self) -> bool {
+        !self.has_lost.load(Ordering::Acquire)
+    }
 }
 
 impl OpenDb {
@@ -71,7 +80,7 @@ impl OpenDb {
         filter_state: Arc<FilterState>,
         sst_builder: Option<Arc<SstBuilder>>,
     ) -> Result<OpenDb, StoreError> {
-        let Setup { home, options, shared } = &*setup;
+        let Setup { home, options, shared, has_lost } = &*setup;
         let families = || options::families(dir, options, shared, &filter_state);
         let mut database = options::database(options, shared);
         full_disk::keep_compacting(&mut database, dir, &filter_state, options.memtable_target_bytes);
@@ -81,6 +90,7 @@ impl OpenDb {
         };
         kept_files::bring_back(dir).map_err(failed)?;
         let lost = Lost::read(dir).map_err(failed)?;
+        has_lost.fetch_or(!lost.is_empty(), Ordering::Release);
         let opened =
             torn_manifest::open_without_tail(dir, || DB::open_cf_descriptors(&database, dir, families()));
         let db = opened.map_err(failed)?.map_err(StoreError::of("opening the store"))?;
@@ -133,6 +143,13 @@ impl OpenDb {
 
     pub fn system_rows(&self) -> MutexGuard<'_, SystemCopy> {
         self.system_copy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether earlier releases refuse the store already. The format is ingested with the rows, and so after the elements.
+    pub fn has_format_of_operands(&self) -> bool {
+        let format = self.system_rows().0.get(&row_key(Generation::SYSTEM, &system::FORMAT)).cloned();
+        let format = format.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?)));
+        format.is_some_and(|format| (format - DIRECTORY_FORMAT) & WITH_OPERANDS != 0)
     }
 
     /// Call it when RocksDB has got these rows.

@@ -6,6 +6,7 @@ use super::block_cache::BlockCache;
 use super::compaction_filter::{Factory, FilterState};
 use super::key::Family;
 use super::large_indexes::BLOOM_BITS_PER_KEY;
+use super::operand::set_merge_operator;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, ChecksumType, ColumnFamilyDescriptor, CompactionPri, DB,
     DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
@@ -218,6 +219,7 @@ pub(super) fn family_options(
     cf.set_target_file_size_base(sizes.file);
     cf.set_compaction_pri(CompactionPri::MinOverlappingRatio);
     cf.set_compaction_filter_factory(Factory::new(family, filter_state.clone()));
+    set_merge_operator(&mut cf);
     cf.set_periodic_compaction_seconds(garbage_age_max_s(family));
     cf.set_ttl(0);
     cf.add_compact_on_deletion_collector_factory(ENTRIES_NEAR, DELETIONS_NEAR, 0.0);

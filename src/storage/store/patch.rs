@@ -40,9 +40,7 @@ pub fn between(base: &[u8], new: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
         let (base_at, new_at) = matcher.next_match(room).unwrap_or((base.len(), new.len()));
         let inserted = Some(&new[matcher.new_at..new_at]).filter(|bytes| bytes.len() <= room)?;
         let copied = common_prefix(&base[base_at..], &new[new_at..]);
-        varint::put(&mut patch, inserted.len() as u64);
-        patch.extend_from_slice(inserted);
-        [copied, base_at].into_iter().for_each(|number| varint::put(&mut patch, number as u64));
+        Step { inserted, copied: base_at..base_at + copied }.encode_into(&mut patch);
         (matcher.base_at, matcher.new_at) = (base_at + copied, new_at + copied);
     }
     patch[..HASH_BYTES].copy_from_slice(&hash(base).to_be_bytes());
@@ -109,6 +107,20 @@ pub struct Step<'p> {
     pub copied: std::ops::Range<usize>,
 }
 
+impl Step<'_> {
+    fn encode_into(&self, patch: &mut Vec<u8>) {
+        varint::put(patch, self.inserted.len() as u64);
+        patch.extend_from_slice(self.inserted);
+        [self.copied.len(), self.copied.start]
+            .into_iter()
+            .for_each(|number| varint::put(patch, number as u64));
+    }
+
+    fn len(&self) -> usize {
+        self.inserted.len() + self.copied.len()
+    }
+}
+
 /// None if the patch is malformed.
 pub fn steps(patch: &[u8]) -> Option<Vec<Step<'_>>> {
     let (mut rest, mut steps, mut len) = (patch.get(HASH_BYTES..)?, Vec::new(), 0);
@@ -125,16 +137,84 @@ pub fn steps(patch: &[u8]) -> Option<Vec<Step<'_>>> {
 
 /// None if the patch is malformed, or is of another base.
 pub fn apply(base: &[u8], patch: &[u8]) -> Option<Bytes> {
+    apply_after(&[], base, patch).map(Bytes::from)
+}
+
+/// Like `apply`, with `head` before the result.
+pub(super) fn apply_after(head: &[u8], base: &[u8], patch: &[u8]) -> Option<Vec<u8>> {
     if base_hash(patch)? != hash(base) {
         return None;
     }
     let steps = steps(patch)?;
-    let mut new = Vec::with_capacity(steps.iter().map(|step| step.inserted.len() + step.copied.len()).sum());
+    let mut new = Vec::with_capacity(head.len() + steps.iter().map(Step::len).sum::<usize>());
+    new.extend_from_slice(head);
     for Step { inserted, copied } in steps {
         new.extend_from_slice(inserted);
         new.extend_from_slice(base.get(copied)?);
     }
-    Some(new.into())
+    Some(new)
+}
+
+/// One patch that does what both do. The caller must know that `older` gives the base of `newer`. None if one is malformed.
+pub(super) fn join(older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
+    let (parts, mut len) = (steps(older)?, 0);
+    let starts: Vec<_> = parts
+        .iter()
+        .map(|part| {
+            len += part.len();
+            len - part.len()
+        })
+        .collect();
+    let mut joined = Joined { patch: older[..HASH_BYTES].to_vec(), inserted: Vec::new(), copied: 0..0 };
+    for Step { inserted, copied } in steps(newer)? {
+        if copied.end > len {
+            return None;
+        }
+        joined.add(Step { inserted, copied: 0..0 });
+        let first = starts.partition_point(|start| *start <= copied.start).saturating_sub(1);
+        for (part, start) in
+            parts[first..].iter().zip(&starts[first..]).take_while(|(_, start)| **start < copied.end)
+        {
+            // What is wanted of the `len` bytes from `at` on, counted from there.
+            let wanted = |at: usize, len: usize| {
+                let [from, to] = [copied.start, copied.end].map(|end| end.clamp(at, at + len) - at);
+                from..to
+            };
+            let own = wanted(*start, part.inserted.len());
+            let (base, from) = (wanted(start + part.inserted.len(), part.copied.len()), part.copied.start);
+            joined.add(Step { inserted: &part.inserted[own], copied: from + base.start..from + base.end });
+        }
+    }
+    joined.end_step();
+    Some(joined.patch)
+}
+
+/// A patch whose last step may still grow.
+struct Joined {
+    patch: Vec<u8>,
+    inserted: Vec<u8>,
+    copied: std::ops::Range<usize>,
+}
+
+impl Joined {
+    fn add(&mut self, Step { inserted, copied }: Step<'_>) {
+        let is_apart = !inserted.is_empty() || !copied.is_empty() && copied.start != self.copied.end;
+        if is_apart && !self.copied.is_empty() {
+            self.end_step();
+        }
+        self.inserted.extend_from_slice(inserted);
+        if self.copied.is_empty() {
+            self.copied = copied;
+        } else {
+            self.copied.end += copied.len();
+        }
+    }
+
+    fn end_step(&mut self) {
+        Step { inserted: &self.inserted, copied: std::mem::take(&mut self.copied) }
+            .encode_into(&mut self.patch);
+        self.inserted.clear();
+    }
 }
 
 /// Like `apply`, for a row or an element as the files have it. `patch` is encoded in the same way.
@@ -148,7 +228,7 @@ pub fn apply_to_entry(is_element: bool, base: &Bytes, patch: &Bytes) -> Option<B
 }
 
 /// The part of a row that can be patched. Its other fields are few, and a patch has them all.
-fn row_value(row: &Row) -> Option<&[u8]> {
+pub(super) fn row_value(row: &Row) -> Option<&[u8]> {
     match &row.body {
         Body::Inline(value) => Some(value),
         Body::Elements { extra: Extra::Header(header), .. } => Some(header),
@@ -281,10 +361,13 @@ mod tests {
     proptest! {
         #[test]
         fn any_edits_come_back(base in vec(0..3u8, 0..400), edits in vec((0..400usize, 0..40usize, vec(0..3u8, 0..40)), 0..6)) {
-            let mut new = base.clone();
+            let (mut new, mut joined) = (base.clone(), between(&base, &base, 1_000).unwrap());
             for (at, removed, inserted) in edits {
-                let at = at.min(new.len());
+                let (at, before) = (at.min(new.len()), new.clone());
                 new.splice(at..(at + removed).min(new.len()), inserted);
+                new.rotate_left(at * (removed % 2));
+                joined = join(&joined, &between(&before, &new, usize::MAX / 4).unwrap()).unwrap();
+                prop_assert_eq!(&apply(&base, &joined).unwrap(), &new);
             }
             patch_bytes(&base, &new);
         }

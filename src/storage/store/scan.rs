@@ -3,20 +3,24 @@
 //! In the cache-only tier, RocksDB's iterators simply become invalid where the cache ends. This module alone
 //! checks their status and distinguishes `End` from `Miss`.
 
+mod due;
+
 use super::StoreError;
 use super::damage::lost::Lost;
 use super::families::Database;
 use super::key::{
     ElementKey, ElementRange, Family, Generation, Key, NAME_MAX_BYTES, element_key, prefix, row_key,
-    split_element_key, split_row_key, split_time_key, time_key,
+    split_element_key, split_row_key, time_key,
 };
 use super::lookup::{Cached, get_element, get_row};
 use super::memtable::{Element, Memtable};
 use super::merged::Merged;
+use super::operand::{is_void, key_behind_voids};
 use super::row::{Row, RowHead, Version};
 use super::transaction_records::{self, is_record};
 use super::tx::Visit;
 use bytes::Bytes;
+pub use due::{Due, DueScan};
 use haypile_base::error::Stop;
 use haypile_base::util::yielding;
 use haypile_base::value::copied;
@@ -160,7 +164,7 @@ impl<'d> View<'d> {
         read.fill_cache(self.fill_cache || is_repeated);
         let mut iter = self.open_with(read, Family::Element, from, to, backward);
         while let Some((key, value)) = iter.item() {
-            if !visit(&key[range.head_bytes..], value)? {
+            if !is_void(value) && !visit(&key[range.head_bytes..], value)? {
                 return Ok(Step::Item(()));
             }
             cached_bytes = cached_bytes.map(|bytes| bytes + key.len() + value.len());
@@ -364,7 +368,7 @@ impl<'d> View<'d> {
         for family in self.db.existing(Family::OF_SLOTS) {
             let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), self.options());
             iter.seek(prefix(Generation::FIRST));
-            while let Some((generation, _)) = iter.key().and_then(split_row_key) {
+            while let Some((generation, _)) = key_behind_voids(&mut iter).and_then(split_row_key) {
                 found.push(generation);
                 iter.seek(prefix(generation.next()));
             }
@@ -382,9 +386,10 @@ impl<'d> View<'d> {
         from: &Key,
         to: &Key,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let iter = self.open(family, from, to, false);
+        let mut iter = self.open(family, from, to, false);
+        let first = key_behind_voids(&mut iter).map(<[u8]>::to_vec);
         iter.status().map_err(StoreError::of("looking for elements"))?;
-        Ok(iter.key().map(<[u8]>::to_vec))
+        Ok(first)
     }
 
     /// All elements of a generation.
@@ -585,11 +590,11 @@ impl<'d> Scan<'d> {
                 Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
                 Err(error) => return Err(StoreError::of("scanning")(error)),
             }
-            let key = self.iter.item().map(|(key, _)| key);
+            let (key, value) = self.iter.item().unzip();
             if self.is_clipped && key.is_none() {
                 return Err(StoreError::Lost);
             }
-            if key.is_some_and(&is_hidden) {
+            if key.is_some_and(&is_hidden) || value.is_some_and(is_void) {
                 continue;
             }
             let Some(own) = &mut self.own else { break };
@@ -666,34 +671,5 @@ impl RowScan<'_> {
             }
         }
         Ok(Step::Item(()))
-    }
-}
-
-/// An entry of the time index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due<'s> {
-    pub expire_ms: u64,
-    /// The generation of the slot.
-    pub incarnation: Generation,
-    pub name: &'s [u8],
-}
-
-/// A scan over the time index, oldest entries first.
-pub struct DueScan<'d> {
-    scan: Scan<'d>,
-}
-
-impl DueScan<'_> {
-    #[allow(clippy::should_implement_trait, reason = "its items borrow from it")]
-    pub fn next(&mut self) -> Result<Step<Due<'_>>, StoreError> {
-        Ok(match self.scan.next()? {
-            Step::Item((key, _)) => {
-                let (expire_ms, generation, name) =
-                    split_time_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
-                Step::Item(Due { expire_ms, incarnation: generation, name })
-            }
-            Step::End => Step::End,
-            Step::Miss => Step::Miss,
-        })
     }
 }

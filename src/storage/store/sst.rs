@@ -74,6 +74,7 @@ impl SstBuilder {
             deleted: Vec::new(),
             gap: 0,
             range: Default::default(),
+            before_operands: None,
         }
     }
 }
@@ -97,6 +98,8 @@ pub(super) struct SstWriter<'a> {
     gap: usize,
     /// The first key and the last one.
     pub range: (Key, Key),
+    /// The last key before the first merge operand.
+    before_operands: Option<Key>,
 }
 
 /// Keys of which most are deleted.
@@ -124,6 +127,27 @@ impl<'a> SstWriter<'a> {
         }
         self.since += key.len() + value.len();
         self.file()?.put(key, value)
+    }
+
+    /// The first entry of a file must be whole: see `whole_key`.
+    pub fn takes_operands(&self) -> bool {
+        self.file.is_some()
+    }
+
+    pub fn has_operands(&self) -> bool {
+        self.before_operands.is_some()
+    }
+
+    /// A key whose entry hides all older ones, which that of a merge operand does not.
+    pub fn whole_key(&self) -> Key {
+        self.before_operands.as_ref().unwrap_or(&self.range.1).clone()
+    }
+
+    pub fn merge(&mut self, key: &[u8], operand: &[u8]) -> Result<(), String> {
+        assert!(self.takes_operands(), "the first entry of a file is whole");
+        self.before_operands.get_or_insert_with(|| self.range.1.clone());
+        self.note(key, false);
+        self.file()?.merge(key, operand)
     }
 
     pub fn delete(&mut self, key: &[u8]) -> Result<(), String> {

@@ -59,6 +59,14 @@ impl<'o> SstFile<'o> {
         })
     }
 
+    pub fn merge(&mut self, key: &[u8], operand: &[u8]) -> Result<(), String> {
+        let (at, operand_at) = (key.as_ptr().cast(), operand.as_ptr().cast());
+        // SAFETY: as in `put`.
+        checked(|error| unsafe {
+            ffi::rocksdb_sstfilewriter_merge(self.writer, at, key.len(), operand_at, operand.len(), error);
+        })
+    }
+
     pub fn delete(&mut self, key: &[u8]) -> Result<(), String> {
         let at = key.as_ptr().cast();
         // SAFETY: as in `put`.

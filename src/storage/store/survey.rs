@@ -9,6 +9,7 @@ use super::files::Files;
 use super::key::{ElementKey, Family, Generation, Key, row_key, split_element_key, split_row_key};
 use super::lookup::{is_past, reading};
 use super::memtable::KeyName;
+use super::operand::is_void;
 use haypile_base::util::yielding;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, ErrorKind, Range, ReadTier};
@@ -140,12 +141,16 @@ impl Surveyor {
         counters.reset();
         entries.seek_for_prev(end);
         let is_deleted = match entries.status() {
-            Ok(()) => counters.metric(PerfMetric::InternalDeleteSkippedCount) > 0,
+            Ok(()) => {
+                counters.metric(PerfMetric::InternalDeleteSkippedCount) > 0
+                    || entries.value().is_some_and(is_void)
+            }
             Err(error) if error.kind() == ErrorKind::Incomplete => true,
             Err(error) => return Err(StoreError::of("looking for garbage")(error)),
         };
         // It is not known which of a key's values has the probed byte, so each gets the same chance.
-        let values = counters.metric(PerfMetric::InternalKeySkippedCount).max(1);
+        let passed = counters.metric(PerfMetric::InternalKeySkippedCount);
+        let values = passed.saturating_sub(counters.metric(PerfMetric::InternalMergeCount)).max(1);
         let dead = if is_deleted { Probed::Garbage } else { Probed::Overwritten };
         let Some((key, value)) = entries.item().filter(|_| !is_deleted && fastrand::u64(..values) == 0)
         else {

@@ -4,7 +4,7 @@
 use super::key::{Generation, Key, row_key, system};
 use super::slots::{SlotCounts, SlotEntry};
 use super::transaction_records::has_stored_marker;
-use super::{DIRECTORY_FORMAT, WITH_MARKERS, WITH_PAGES};
+use super::{DIRECTORY_FORMAT, WITH_MARKERS, WITH_OPERANDS, WITH_PAGES, operand};
 use haypile_base::paging;
 use haypile_base::slot::ShardId;
 use std::collections::BTreeMap;
@@ -20,8 +20,9 @@ impl SystemRows {
         let mut rows = SystemRows::default();
         rows.put(&system::PERSISTED_LSN, &persisted.to_be_bytes());
         rows.put(&system::SLOTS_LSN, &slots.to_be_bytes());
-        let with =
-            u32::from(paging::has_stored()) * WITH_PAGES + u32::from(has_stored_marker()) * WITH_MARKERS;
+        let with = u32::from(paging::has_stored()) * WITH_PAGES
+            + u32::from(has_stored_marker()) * WITH_MARKERS
+            + u32::from(operand::has_stored()) * WITH_OPERANDS;
         if with > 0 {
             rows.put(&system::FORMAT, &(DIRECTORY_FORMAT + with).to_be_bytes());
         }

@@ -1,9 +1,11 @@
 //! For tests: a store with the memtable that a shard keeps beside it.
 
 use super::key::{Family, Generation};
+use super::tx::Change;
 use super::{
-    ElementKey, ElementParts, ElementWrite, ExpiryEntries, ExpiryEntry, FrozenMemtable, Ingested, KeyName,
-    Memtable, Reader, Replaced, Row, SharedMemory, SlotEntry, Store, StoreOptions, SystemRows,
+    Cached, ElementKey, ElementParts, ElementWrite, ExpiryEntries, ExpiryEntry, FrozenMemtable, Ingested,
+    KeyName, Memtable, Reader, Replaced, Row, SharedMemory, SlotEntry, Store, StoreOptions, SystemRows,
+    operand, patch,
 };
 use bytes::Bytes;
 use haypile_base::slot::{Slot, TableId};
@@ -64,6 +66,35 @@ impl TestStore {
 
     pub fn element(&mut self, key: &ElementKey, value: &[u8]) {
         self.memtable.put_element(key.parts(), Some(Bytes::copy_from_slice(value)), false, 1);
+    }
+
+    /// Like `open`. The next flush gives the store the format in which later ones may write merge operands.
+    pub fn open_for_patches(dir: &Path) -> TestStore {
+        operand::note_stored();
+        TestStore::open(dir)
+    }
+
+    /// Like `put`, as a command that has read the row does it.
+    pub fn change(&mut self, generation: Generation, name: &[u8], row: Row) {
+        if self.memtable.row(generation, name).is_none()
+            && let Ok(Cached::Found(old)) = self.store.reader().view().row(generation, name)
+            && let Some(base) = patch::base_of(old)
+        {
+            self.memtable.keep_base(generation, name, &Change::Delete, &base);
+        }
+        self.put(generation, name, row);
+    }
+
+    /// The same for `element`.
+    pub fn change_element(&mut self, key: &ElementKey, value: &[u8]) {
+        let at = key.parts();
+        if self.memtable.element(at).is_none()
+            && let Ok(Cached::Found(base)) = self.store.reader().view().element(key)
+        {
+            let change = Change::Element { version: at.version, sub: at.sub.into(), value: None };
+            self.memtable.keep_base(at.incarnation, at.name, &change, &base);
+        }
+        self.element(key, value);
     }
 
     /// A reader of what is there now.

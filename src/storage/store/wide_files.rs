@@ -43,7 +43,7 @@ pub(super) fn needs_placeholders(
     Ok(may_be_empty && bytes_on(LAST_LEVEL) > sizes.compaction)
 }
 
-/// Writes the placeholders: each has a tombstone for one `key` of the file. They must be ingested in the same call as the
+/// Writes the placeholders: each has a tombstone for one `key` of the file, whose entry is no merge operand. They must be ingested in the same call as the
 /// file, and before it, so that its own entry hides them from the first moment on. The caller discards what is `made`.
 pub(super) fn write_placeholders(
     builder: &SstBuilder,

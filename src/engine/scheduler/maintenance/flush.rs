@@ -418,6 +418,7 @@ impl Flusher {
                 let needs_log =
                     files.have_elements() || files.remove_expiries() || flush.upto < flush.written;
                 let needed = needs_log.then(|| (Repairs::of(&shard.data.store), flush.written));
+                let reserve = files.lack_room().then(|| shard.flush_room.clone());
                 let job = shard.data.store.ingest_job(*files, std::mem::take(&mut flush.copied));
                 // The files of a flush in the middle of a large commit have only a part of its keys' changes.
                 let is_whole = flush.upto == flush.written && self.begun > self.begun_at_repair;
@@ -425,6 +426,7 @@ impl Flusher {
                 (self.stage, self.ingestions) = (Stage::Ingesting(flush), self.ingestions + 1);
                 context.jobs.maintenance(Background::Seal, shard.id, move || {
                     needed.into_iter().for_each(|(store, lsn)| store.note_needed_log(lsn.0));
+                    reserve.inspect(|reserve| reserve.release_reserve());
                     sometimes!(FlushBeingIngested);
                     let ingested = job.run();
                     if let (Some(files), Ok(Ingested::All { .. })) = (checked, &ingested) {

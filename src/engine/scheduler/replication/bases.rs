@@ -100,7 +100,8 @@ impl Bases {
     }
 
     fn find(&self, effect: &Effect, shard: &mut Shard, search: &mut Search) -> Option<Bytes> {
-        let hash = patch::base_hash(patch::value(effect)?)?;
+        let patch = patch::value(effect)?;
+        let hash = patch::base_hash(patch)?;
         let place = (!self.ahead.is_idle()).then(|| shard.data.place(effect));
         let read_ahead = match place.and_then(|place| self.ahead.get(&place)) {
             Some((key, Base::Read(base))) => {
@@ -116,6 +117,7 @@ impl Bases {
                 read
             })
         })?;
+        shard.data.keep_base(effect, patch, &base);
         search.found.push((hash, base.clone()));
         Some(base)
     }

@@ -226,6 +226,29 @@ mod tests {
     }
 
     #[test]
+    fn direct_reads_do_not_take_a_base_for_the_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut filled, keys) = (TestStore::open_for_patches(dir.path()), 1_000);
+        let value = |at: usize, changes: usize| {
+            let mut random = fastrand::Rng::with_seed(at as u64);
+            Row::string(Vec::from_iter((0..3_000 + changes).map(|_| random.u8(..))))
+        };
+        for changes in 0..3 {
+            (0..keys)
+                .filter(|at| at % 3 >= changes)
+                .for_each(|at| filled.change(OF, &name(at), value(at, changes)));
+            filled.flush(changes as u64 + 1);
+        }
+        drop(filled);
+        let Some(all) = read_all(&open_cold(dir.path(), 64 * MIB), dir.path(), keys) else { return };
+        assert!(all.iter().any(|(_, block)| block.is_some()), "the others are still searched once");
+        for (ColdReadResult { task: at, result }, _) in all {
+            let found = result.unwrap().unwrap().row(OF, &name(at)).unwrap();
+            assert!(found == Cached::Found(value(at, at % 3)), "key {at}");
+        }
+    }
+
+    #[test]
     fn nothing_is_found_in_a_block_that_is_damaged_or_from_another_place() {
         let dir = tempfile::tempdir().unwrap();
         fill(dir.path(), u8::MAX);

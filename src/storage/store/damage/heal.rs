@@ -7,6 +7,7 @@ use crate::store::key::{
     ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_row_key, time_key,
 };
 use crate::store::lookup::slot_entries;
+use crate::store::operand::is_void;
 use crate::store::sst::discard;
 use crate::store::transaction_records::is_marker;
 use crate::store::{Entry, EntryParts, Reader, Row, StoreError, View};
@@ -224,10 +225,10 @@ impl Repairs {
         while let Some((key, value)) = rows.item().filter(|_| bytes < max_bytes) {
             let (generation, name) =
                 split_row_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
-            let row = Row::decode(&Bytes::copy_from_slice(value))
-                .map_err(|why| StoreError::damaged("a row", why, key))?;
-            let entries =
-                row.expire_ms.into_iter().chain(row.field_expire_ms).map(|ms| time_key(ms, generation, name));
+            let row = (!is_void(value)).then(|| Row::decode(&Bytes::copy_from_slice(value))).transpose();
+            let row = row.map_err(|why| StoreError::damaged("a row", why, key))?;
+            let expiries = row.iter().flat_map(|row| row.expire_ms.into_iter().chain(row.field_expire_ms));
+            let entries = expiries.map(|ms| time_key(ms, generation, name));
             pass.found.extend(
                 entries.filter(|key| pass.ranges.has(Family::Time, key)).map(|key| (key, Bytes::new())),
             );

@@ -8,9 +8,10 @@ use super::system_copy::SystemCopy;
 use super::table::{DATA_BLOCK_MAX_BYTES, FileError, Table, verify_file};
 use super::table_writer::TableWriter;
 use super::{directories, suspects};
-use crate::store::block::{DELETION, VALUE};
+use crate::store::block::{DELETION, MERGE, VALUE};
 use crate::store::key::{Family, Generation, prefix};
 use crate::store::large_indexes::BLOOM_BITS_PER_KEY;
+use crate::store::operand::set_merge_operator;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{if_there, sync_dir};
 use rocksdb::{BlockBasedOptions, DB, InfoLogger, LogLevel, Options};
@@ -27,6 +28,14 @@ pub(super) const NAMES_EXTENSION: &str = "keys";
 
 /// By key: a sequence number, and a value or none.
 type Entries = BTreeMap<Vec<u8>, (u64, Option<Vec<u8>>)>;
+
+/// An entry of a data block.
+struct Stored {
+    key: Vec<u8>,
+    sequence: u64,
+    kind: u8,
+    value: Vec<u8>,
+}
 
 pub(super) fn file_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:06}.sst"))
@@ -171,16 +180,20 @@ impl Rewrite<'_> {
         for (_, handle) in index.blocks {
             let Some(entries) = read_entries(&mut table, handle, self.file)? else {
                 self.guess_names(table.stored(handle)?);
+                // The base of the last operand may have been in this block.
+                let family = self.manifest.family_of(self.file);
+                let cut = self.writer.last_operand().filter(|_| index.splits_keys && !is_behind_damage);
+                self.lost.extend(cut.map(|key| LostRange { family, from: key.to_vec(), to: behind(key) }));
                 is_behind_damage = true;
                 continue;
             };
-            for (key, (sequence, value)) in entries {
+            for Stored { key, sequence, kind, value } in entries {
                 if std::mem::take(&mut is_behind_damage) {
                     let to = if index.splits_keys { behind(&key) } else { key.clone() };
                     self.lose(std::mem::replace(&mut next, to.clone()), to)?;
                 }
-                if key >= next {
-                    self.writer.add(&key, sequence, value.as_deref())?;
+                if key >= next || self.writer.last_operand() == Some(&key) {
+                    self.writer.add(&key, sequence, kind, &value)?;
                     next = behind(&key);
                 }
             }
@@ -192,7 +205,7 @@ impl Rewrite<'_> {
     fn guess_names(&mut self, stored: &[u8]) {
         let block = blocks::unpack(stored, DATA_BLOCK_MAX_BYTES).unwrap_or_default();
         for (key, _) in blocks::entries(&block).unwrap_or_default() {
-            if let Some((key, _, VALUE)) = split_key(&key) {
+            if let Some((key, _, VALUE | MERGE)) = split_key(&key) {
                 self.note_name(key);
             }
         }
@@ -226,7 +239,8 @@ impl Rewrite<'_> {
         }
         for (key, (sequence, value)) in entries {
             self.note_name(&key);
-            self.writer.add(&key, sequence, value.as_deref())?;
+            let kind = if value.is_some() { VALUE } else { DELETION };
+            self.writer.add(&key, sequence, kind, &value.unwrap_or_default())?;
         }
         self.lost.extend(range.within(&first, &range.to));
         Ok(())
@@ -250,7 +264,7 @@ impl Rewrite<'_> {
                 [&range.from, &range.to].map(|key| blocks.partition_point(|(end, _)| end < key));
             for (_, handle) in blocks.iter().take(last + 1).skip(first) {
                 let entries = read_entries(&mut table, *handle, file)?.ok_or(Stopped::Below(file.number))?;
-                for (key, (sequence, _)) in entries {
+                for Stored { key, sequence, .. } in entries {
                     if range.has(&key) && is_unreadable(&key) {
                         bytes += key.len() + TOMBSTONE_BYTES;
                         // A newer value may have the same number. RocksDB then prefers it to the tombstone.
@@ -272,6 +286,7 @@ impl Rewrite<'_> {
         let (mut options, mut table) = (Options::default(), BlockBasedOptions::default());
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         options.set_block_based_table_factory(&table);
+        set_merge_operator(&mut options);
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_table_cache_num_shard_bits(0);
         options.set_paranoid_checks(false);
@@ -282,19 +297,24 @@ impl Rewrite<'_> {
     }
 }
 
-/// The newest entry of each key in a data block. None if the block is damaged.
-fn read_entries(table: &mut Table, handle: Handle, file: &ListedFile) -> io::Result<Option<Entries>> {
+/// The entries of a data block, by key and then newest first. None if the block is damaged.
+fn read_entries(table: &mut Table, handle: Handle, file: &ListedFile) -> io::Result<Option<Vec<Stored>>> {
     let block = match table.block(handle) {
         Ok(block) => block,
         Err(FileError::Damaged { .. }) => return Ok(None),
         Err(FileError::Unread(error)) => return Err(error),
     };
-    let mut all = Entries::new();
+    let mut all = Vec::new();
     for (key, value) in blocks::entries(&block).ok_or_else(|| unknown("a block"))? {
-        let Some((key, sequence, kind @ (VALUE | DELETION))) = split_key(&key) else {
+        let Some((key, sequence, kind @ (VALUE | DELETION | MERGE))) = split_key(&key) else {
             return Err(unknown("an entry"));
         };
-        all.entry(key.to_vec()).or_insert((file.sequence(sequence), (kind == VALUE).then(|| value.to_vec())));
+        all.push(Stored {
+            key: key.to_vec(),
+            sequence: file.sequence(sequence),
+            kind,
+            value: value.to_vec(),
+        });
     }
     Ok(Some(all))
 }

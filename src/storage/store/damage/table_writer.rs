@@ -1,10 +1,10 @@
 //! Writes an SST file whose entries keep their sequence numbers, which RocksDB's own writer cannot. The file is as plain
 //! as the format allows, and has no filter: a compaction rewrites it.
 
-use super::blocks::Handle;
+use super::blocks::{Handle, split_key};
 use super::manifest::FileSummary;
 use super::table::{FOOTER_BYTES, HAS_DELTAS, HAS_USER_KEYS, INDEX, INDEX_TYPE, PROPERTIES, footer};
-use crate::store::block::{DELETION, KEY_END_BYTES, LZ4, PLAIN, VALUE, checksum};
+use crate::store::block::{DELETION, KEY_END_BYTES, LZ4, MERGE, PLAIN, checksum};
 use crate::store::varint;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -82,24 +82,30 @@ impl TableWriter {
         self.summary.largest.split_last_chunk::<KEY_END_BYTES>().map(|(key, _)| key)
     }
 
-    /// Without a value it is a tombstone.
-    pub fn add(&mut self, key: &[u8], sequence: u64, value: Option<&[u8]>) -> io::Result<()> {
-        assert!(self.last_key() < Some(key), "the keys of a file ascend");
-        if self.block.bytes.len() >= BLOCK_BYTES {
+    /// The key of the last entry, if that is a merge operand, which needs the older entries of its key.
+    pub fn last_operand(&self) -> Option<&[u8]> {
+        split_key(&self.summary.largest).filter(|(.., kind)| *kind == MERGE).map(|(key, ..)| key)
+    }
+
+    /// `kind` is RocksDB's type of the entry.
+    pub fn add(&mut self, key: &[u8], sequence: u64, kind: u8, value: &[u8]) -> io::Result<()> {
+        let is_new = self.last_key() < Some(key);
+        assert!(is_new || self.last_operand() == Some(key), "the keys of a file ascend");
+        // The index has no sequence numbers, so the entries of one key must be in one block.
+        if is_new && self.block.bytes.len() >= BLOCK_BYTES {
             self.end_block()?;
         }
-        let kind = if value.is_some() { VALUE } else { DELETION };
         let FileSummary { smallest, largest, sequences, .. } = &mut self.summary;
         *largest = [key, &(sequence << 8 | u64::from(kind)).to_le_bytes()].concat();
         if smallest.is_empty() {
             smallest.clone_from(largest);
         }
         *sequences = (sequences.0.min(sequence), sequences.1.max(sequence));
-        self.block.add(largest, value.unwrap_or_default());
+        self.block.add(largest, value);
         self.counts.entries += 1;
-        self.counts.deletions += u64::from(value.is_none());
+        self.counts.deletions += u64::from(kind == DELETION);
         self.counts.key_bytes += largest.len() as u64;
-        self.counts.value_bytes += value.map_or(0, <[u8]>::len) as u64;
+        self.counts.value_bytes += value.len() as u64;
         Ok(())
     }
 

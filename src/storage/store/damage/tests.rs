@@ -22,7 +22,7 @@ fn place(key: u32) -> (Generation, Vec<u8>, ElementKey) {
 
 /// Values that are overwritten and deleted, on several levels. The same seed gives the same entries.
 fn filled(dir: &Path, seed: u64) -> TestStore {
-    let (mut test, mut random) = (TestStore::open(dir), Rng::with_seed(seed));
+    let (mut test, mut random) = (TestStore::open_for_patches(dir), Rng::with_seed(seed));
     test.slots = GENERATIONS.map(slot_of).into();
     let long = Row {
         kind: Kind::String,
@@ -51,6 +51,16 @@ fn filled(dir: &Path, seed: u64) -> TestStore {
             } else {
                 test.element(&element, &value);
                 test.put(of, &name, Row { expire_ms: Some(random.u64(1..1 << 40)), ..Row::string(value) });
+            }
+        }
+        // Merge operands, some of them on top of others.
+        for (of, name, element) in (0..KEYS).filter(|_| random.bool()).map(place) {
+            let reader = test.store.reader();
+            if let Cached::Found(row) = reader.view().row(of, &name).unwrap() {
+                test.change(of, &name, Row { expire_ms: row.expire_ms.map(|at| at + 1), ..row });
+            }
+            if let Cached::Found(value) = reader.view().element(&element).unwrap() {
+                test.change_element(&element, &[&value[..], b"more"].concat());
             }
         }
         test.flush(flush.into());
