@@ -9,6 +9,8 @@ mod files;
 mod replicated;
 pub mod salvage;
 
+#[doc(hidden)]
+pub use cuts::lost_ends;
 pub use cuts::{cut_on_disks, cut_what_depends_on_lost};
 
 use super::commit_records::CommitRecords;
@@ -220,6 +222,10 @@ fn flush_bytes(budget: &MemoryBudget) -> u64 {
 fn resolve_transactions(plans: &mut [ShardPlan], disks: Option<&Disks>) -> Result<(), Fault> {
     let logs: Vec<LogTransactions> = plans.iter().map(transactions_of).collect::<Result<_, _>>()?;
     let ends = disks.map_or_else(|| cut_what_depends_on_lost(&logs), |disks| cut_on_disks(&logs, disks));
+    let persisted: Vec<Lsn> = plans.iter().map(|plan| plan.resume.persisted).collect();
+    if let Some((shard, why)) = lost_ends(&logs, &ends, &persisted).pop() {
+        return Err(Fault::new(format!("reading the log of shard {}", shard.0), why));
+    }
     if let Some(disks) = disks.filter(|disks| disks.is_unsettled()) {
         disks
             .settle(ends.iter().map(|end| end.0))

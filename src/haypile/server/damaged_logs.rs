@@ -12,11 +12,12 @@ use haypile_base::util::files::remove_if_there;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::{forget_copies, slots_without_other_copy};
 use haypile_engine::routing::files;
-use haypile_engine::scheduler::recovery::read_transactions;
 use haypile_engine::scheduler::recovery::salvage::{Keep, Outcome, sift};
+use haypile_engine::scheduler::recovery::{self, LogTransactions, read_transactions};
 use haypile_storage::binlog::salvage::{NewLog, finish_install};
 use haypile_storage::binlog::{LogError, LogOptions, Lsn, RealDisk, Resume};
 use haypile_storage::store::{Inspected, StoreError, StoreHead};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
@@ -45,9 +46,13 @@ impl ShardLog {
 
     /// The first LSN behind it.
     pub fn end(&self) -> Result<Lsn, LogError> {
+        self.transactions().map(|found| found.end)
+    }
+
+    fn transactions(&self) -> Result<LogTransactions, LogError> {
         let (after, persisted) = (Lsn(self.head.complete_lsn), Lsn(self.head.persisted_lsn));
         let resume = Resume { after, persisted, skips_ends: false };
-        read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor).map(|found| found.end)
+        read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor)
     }
 
     /// Replaces it by a log with the records that stay. Returns where the damaged one is kept.
@@ -76,6 +81,26 @@ impl ShardLog {
     }
 }
 
+/// The damage that only the other shards reveal: see `recovery::lost_ends`.
+pub(crate) fn lost_ends(data: &DataDir, all: &[ShardLog]) -> BTreeMap<ShardId, LogError> {
+    let read = |shard: ShardId| {
+        let log = all.iter().find(|log| log.log.shard == shard);
+        log.and_then(|log| Some((log.transactions().ok()?, Lsn(log.head.persisted_lsn)))).unwrap_or_else(
+            || {
+                // Nothing is cut for a log that cannot be read.
+                let mut endless = LogTransactions::default();
+                endless.end = Lsn(u64::MAX);
+                (endless, Lsn::ZERO)
+            },
+        )
+    };
+    let (logs, persisted): (Vec<_>, Vec<_>) = data.placement.shards().map(read).unzip();
+    let lost = recovery::lost_ends(&logs, &recovery::cut_on_disks(&logs, &data.disks), &persisted);
+    let damage =
+        |shard: ShardId, why| LogError::Damage { path: data.shard(shard.0).join("log"), offset: 0, why };
+    lost.into_iter().map(|(shard, why)| (shard, damage(shard, why))).collect()
+}
+
 /// Must precede dropping records of a shard. These files would claim that the node has more of its primary's writes than it has.
 pub(super) fn forget_offsets(data: &DataDir, shard: ShardId) -> io::Result<()> {
     saved_offset::discard(&data.path)?;
@@ -95,7 +120,11 @@ pub(super) fn replace(config: &Config, data: &DataDir) -> Result<bool, Fault> {
     // Recovery reports whatever else is wrong.
     let all: Vec<_> = data.placement.shards().filter_map(|shard| ShardLog::open(data, shard).ok()).collect();
     let damage = |log: &ShardLog| log.read().err().filter(|error| matches!(error, LogError::Damage { .. }));
-    let damaged: Vec<_> = all.iter().filter_map(|log| Some((damage(log)?, log))).collect();
+    let mut lost = lost_ends(data, &all);
+    let damaged: Vec<_> = all
+        .iter()
+        .filter_map(|log| Some((lost.remove(&log.log.shard).or_else(|| damage(log))?, log)))
+        .collect();
     for (damage, log) in &damaged {
         let shard = log.log.shard.0;
         let kept = replace_if_copied(config, data, log, &all).map_err(|why| {

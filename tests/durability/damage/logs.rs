@@ -4,7 +4,7 @@
 use super::*;
 use haypile_tests::damage::{scrub, status};
 use haypile_tests::disks::{Writers, Written, assert_kept};
-use haypile_tests::harness::haypile_binary;
+use haypile_tests::harness::{Client, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{contents, take_writes};
 use haypile_tests::preload::preload;
@@ -251,6 +251,66 @@ fn damage_in_what_is_flushed_tears_no_transaction() {
         values.dedup();
         assert_eq!(values.len(), 1, "{shard}: {values:?}\n{list}");
     }
+}
+
+/// Shard 1 loses its last records, although shard 0 has flushed a transaction that builds on them.
+fn lose_what_another_shard_builds_on(server: &mut Server) -> String {
+    let key_in =
+        |wanted| (0..).map(|at| format!("k{at}")).find(|key| slot(key.as_bytes()) == wanted).unwrap();
+    let (mut client, own) = (server.client(), [0, 1023].map(key_in));
+    assert_eq!(client.must(&args!["MSET", own[0], "old", own[1], "old"]), Value::ok());
+    server.terminate();
+    let (dir, before) = (server.data_dir().join("shard-001"), server.data_dir().with_extension("before"));
+    assert!(Command::new("cp").arg("-a").args([&dir, &before]).status().unwrap().success());
+    server.restart();
+    let flushed = |client: &mut Client| {
+        client
+            .info_text()
+            .split("persisted_lsn=")
+            .nth(1)
+            .and_then(|rest| rest.split(',').next())
+            .unwrap()
+            .to_owned()
+    };
+    let mut client = server.client();
+    for _ in 0..2 {
+        let before = flushed(&mut client);
+        eventually("shard 0 flushes", || {
+            let large = args!["MSET", own[0], "x".repeat(60_000), own[1], "new"];
+            client.must_all(&vec![large; 50]);
+            flushed(&mut client) != before
+        });
+    }
+    server.kill9();
+    fs::remove_dir_all(&dir).and_then(|()| fs::rename(&before, &dir)).unwrap();
+    own[1].clone()
+}
+
+#[test]
+fn a_log_that_lacks_what_another_shard_has_flushed_on_is_salvaged() {
+    let mut server = Server::start(Options::shards(2));
+    let key = lose_what_another_shard_builds_on(&mut server);
+    let (said, is_good) = tool(&["check"], &server);
+    assert!(!is_good && said.contains("other shards build on its records"), "{said}");
+    assert!(salvage(&mut server).contains("slots 512-1023"));
+    for _ in 0..2 {
+        server.restart();
+        assert_eq!(server.client().must(&args!["GET", key]), Value::bulk("old"));
+        server.kill9();
+    }
+}
+
+#[test]
+fn a_replica_replaces_a_log_that_lacks_what_another_shard_has_flushed_on() {
+    let mut server = Server::start(Options::shards(2));
+    lose_what_another_shard_builds_on(&mut server);
+    let primary = Server::start(Options::shards(1));
+    server.options = server.options.clone().with(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    server.begin_restart();
+    eventually("the log is replaced", || server.log_tail().contains("a damaged log is replaced"));
+    eventually("it starts", || {
+        server.log_tail().rsplit("log is replaced").next().unwrap().contains(" ready ")
+    });
 }
 
 /// A primary and its replica, which both have the keys only in their logs.

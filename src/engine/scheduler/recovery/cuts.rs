@@ -26,6 +26,28 @@ pub fn cut_on_disks<L: Borrow<LogTransactions>>(logs: &[L], disks: &Disks) -> Ve
     })
 }
 
+/// Internal: the logs whose lost end was no torn tail, each with what to say. Files get only stable records, so this is
+/// proved if one of the `ends` would cut a record that its shard has `persisted`.
+#[doc(hidden)]
+pub fn lost_ends<L: Borrow<LogTransactions>>(
+    logs: &[L],
+    ends: &[Lsn],
+    persisted: &[Lsn],
+) -> Vec<(ShardId, String)> {
+    if ends.iter().zip(persisted).all(|(end, persisted)| end > persisted) {
+        return Vec::new();
+    }
+    let lost = |(shard, log): (ShardId, &L)| {
+        let (end, needed) =
+            (log.borrow().end, logs.iter().map(|other| other.borrow().depends_on(shard)).max()?);
+        let why = || {
+            format!("it ends before LSN {}, but other shards build on its records up to {}", end.0, needed.0)
+        };
+        (needed >= end).then(|| (shard, why()))
+    };
+    (0..).map(ShardId).zip(logs).filter_map(lost).collect()
+}
+
 /// `stays`: whether a record stays, whatever the log of another shard has lost.
 fn cut_unless<L: Borrow<LogTransactions>>(
     logs: &[L],

@@ -164,14 +164,22 @@ impl Checked {
             true => CheckedShard::lost(shard, dir_of(shard.0)),
             false => CheckedShard::new(shard, dir_of(shard.0), count),
         };
-        let shards: Vec<CheckedShard> =
+        let mut shards: Vec<CheckedShard> =
             progress::reading("checking", bytes, || (0..count).map(ShardId).map(check).collect());
         let seen: Option<Vec<&LogTransactions>> =
             shards.iter().map(|shard| shard.seen.as_ref().ok()).collect();
-        let ends = seen.map(|seen| match disks {
-            Some(disks) => recovery::cut_on_disks(&seen, disks),
-            None => recovery::cut_what_depends_on_lost(&seen),
+        let ends = seen.as_ref().map(|seen| match disks {
+            Some(disks) => recovery::cut_on_disks(seen, disks),
+            None => recovery::cut_what_depends_on_lost(seen),
         });
+        let persisted: Vec<_> =
+            shards.iter().flat_map(|shard| &shard.store).map(|(head, _)| Lsn(head.persisted_lsn)).collect();
+        let lost = seen.zip(ends.as_ref()).map(|(seen, ends)| recovery::lost_ends(&seen, ends, &persisted));
+        for (shard, why) in lost.into_iter().flatten() {
+            let log = &mut shards[usize::from(shard.0)].log;
+            // That is repaired in another way.
+            log.damage.extend((!log.is_emptied).then(|| format!("the log is damaged: {why}")));
+        }
         Checked { shards, ends }
     }
 

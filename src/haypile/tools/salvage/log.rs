@@ -1,6 +1,6 @@
 //! `haypile salvage DIR`: replaces the damaged logs of a stopped node by what can be kept of them.
 
-use crate::server::damaged_logs::{ShardLog, finish_replacing};
+use crate::server::damaged_logs::{ShardLog, finish_replacing, lost_ends};
 use crate::server::datadir::DataDir;
 use crate::tools::check::log::all_from;
 use haypile_base::slot::set;
@@ -31,11 +31,15 @@ pub(super) fn salvage(dir: &Path, yes: bool, accepts_torn: bool) -> Result<ExitC
     finish_replacing(&data)?;
     let shards = data.placement.shards().filter(|shard| !data.disks.is_lost(*shard));
     let logs: Vec<ShardLog> = shards.map(|shard| ShardLog::open(&data, shard)).collect::<Result<_, _>>()?;
-    let mut damaged = Vec::new();
+    let (mut damaged, mut lost_ends) = (Vec::new(), lost_ends(&data, &logs));
     for log in &logs {
-        match log.read().and_then(|()| read_all(log)) {
+        let lost_end = lost_ends.remove(&log.log.shard);
+        let has_lost_end = lost_end.is_some();
+        match lost_end.map_or_else(|| log.read().and_then(|()| read_all(log)), Err) {
             Err(damage @ LogError::Damage { .. }) => {
-                let outcome = log.outcome(&data, Keep::IntactSlots, &logs)?;
+                let mut outcome = log.outcome(&data, Keep::IntactSlots, &logs)?;
+                // Nothing tells which slots the end has written.
+                outcome.slots.take_if(|_| has_lost_end);
                 let report = report(&data, log, &damage, &outcome);
                 print!("{report}");
                 if !outcome.loses_nothing() && !accepts_torn && !is_complete(&data, log) {
