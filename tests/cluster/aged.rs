@@ -12,6 +12,7 @@ use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::power::log_dir;
 use haypile_tests::nodes::{admin_page, eventually, info, pk, take_writes};
+use haypile_tests::preload::preload;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -128,6 +129,37 @@ fn a_kill_right_after_an_election_takes_no_opening_from_a_replica() {
         stored["openings"].as_array().unwrap().len()
     };
     assert_eq!(cluster.nodes[1..].iter().map(openings).collect::<Vec<_>>(), [led, led]);
+}
+
+const KILLED_AT_OPENINGS: &str = r#"
+    #include <fcntl.h>
+    #include <signal.h>
+    #include <stdio.h>
+    #include <string.h>
+    int rename(const char *from, const char *to) {
+        if (strstr(to, "/openings")) raise(SIGKILL);
+        return renameat(AT_FDCWD, from, AT_FDCWD, to);
+    }
+"#;
+
+#[test]
+fn no_slot_is_copied_after_a_primary_was_killed_as_it_began_its_term() {
+    let mut cluster = aged_cluster(&[]);
+    let (_library, under) = preload(KILLED_AT_OPENINGS);
+    cluster.nodes.iter_mut().for_each(Server::kill9);
+    for node in &mut cluster.nodes {
+        node.options.under = under.clone();
+        node.begin_restart();
+    }
+    let is_killed = |node: &Server| node.data_dir().join("openings.haypile-new").exists();
+    eventually("one is killed", || cluster.nodes.iter().any(is_killed));
+    for node in &mut cluster.nodes {
+        node.kill9();
+        node.options.under.clear();
+    }
+    cluster.nodes.iter_mut().for_each(Server::restart);
+    await_caught_up(&cluster);
+    assert_eq!(cluster.nodes.iter().map(full_copies).sum::<u64>(), 0);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The file `openings` of a node of a cluster: see `haypile_replication::protocol::openings`.
 //!
 //! Losing it only costs copies, so it is not synced, and never takes the space that is reserved for small files. A replica
-//! is sent an opening record only once, so it writes the file before it applies the record.
+//! is sent an opening record only once, so it writes the file before it applies the record, and a primary before it logs it.
 
 use super::blocking::blocking;
 use haypile_base::slot::{Slot, TableId};

@@ -15,12 +15,13 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
+use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_base::{invariant, sometimes};
 use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
 use haypile_replication::protocol::openings::Opening;
 use haypile_replication::protocol::position::{Position, Positions};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus, SlotCounts};
-use haypile_storage::binlog::epoch_term;
+use haypile_storage::binlog::{epoch_term, renewed_term};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -347,8 +348,8 @@ impl Roles {
         self.changes.replicas.expect_to_write(next.own());
         let (map, before) = (self.cores.node.map(), self.positions_of(terms).await);
         for ((epoch, anew), slots) in terms {
-            let (term, shards) =
-                (epoch_term(*epoch, fastrand::u64(..)), self.cores.shards_of(slots.values().flatten()));
+            let term = self.choose_term((*epoch, *anew), slots, &before).await;
+            let shards = self.cores.shards_of(slots.values().flatten());
             let open = |shard| {
                 let slots = set::each(slots).filter(|(_, slot)| map.shard_of(*slot) == shard).collect();
                 Replicate::TakeOffice { slots, term, anew: *anew }
@@ -360,14 +361,24 @@ impl Roles {
                 }
             }
         }
-        self.cores.openings.add(self.positions_of(terms).await.iter().filter_map(|at| {
-            let (slot, position) = ((at.table, at.slot), Position { index: at.index, term: at.term });
-            Some((slot, Opening::between(before.get(slot), position)?))
-        }));
         sometimes!(TermOpened, !terms.is_empty());
         let entered = self.enter(change, next, &TableSlots::new()).await;
         self.changes.replicas.expect_to_write(TableSlots::new());
         entered
+    }
+
+    /// Saves which positions the term follows before any log has it. Otherwise a kill in between would have the replicas
+    /// copy slots that agree.
+    async fn choose_term(&self, (epoch, anew): (u32, bool), slots: &TableSlots, before: &Positions) -> u64 {
+        let positions = || set::each(slots).map(|slot| (slot, before.get(slot)));
+        let mut term = epoch_term(epoch, fastrand::u64(..));
+        if anew {
+            term = renewed_term(positions().map(|(_, at)| at.term).fold(term, u64::max), fastrand::u64(..));
+        }
+        let opened = positions().filter(|(_, at)| anew || at.term >> TERM_CHANCE_BITS != u64::from(epoch));
+        let opening = |at: Position| Opening::between(at, Position { index: at.index + 1, term });
+        self.cores.openings.save(opened.filter_map(|(slot, at)| Some((slot, opening(at)?))).collect()).await;
+        term
     }
 
     /// Nothing but their opening records is written to these slots until the roles are in force.

@@ -469,7 +469,7 @@ impl Shard {
         let epoch = |term: u64| term >> TERM_CHANCE_BITS;
         let term_of = |(table, slot): &(TableId, Slot)| self.data.slots.get(*table, *slot).term;
         let term = match slots.iter().map(term_of).max() {
-            Some(last) if anew => renewed_term(last.max(term), fastrand::u64(..)),
+            Some(last) if anew && last >= term => renewed_term(last, fastrand::u64(..)),
             _ => term,
         };
         let is_new = |slot: &&(TableId, Slot)| anew || epoch(term_of(slot)) != epoch(term);
