@@ -68,13 +68,15 @@ impl TestStore {
         self.memtable.put_element(key.parts(), Some(Bytes::copy_from_slice(value)), false, 1);
     }
 
-    /// Like `open`. The next flush gives the store the format in which later ones may write merge operands.
+    /// Internal: like `open`. The next flush gives the store the format in which later ones may write merge operands.
+    #[doc(hidden)]
     pub fn open_for_patches(dir: &Path) -> TestStore {
         operand::note_stored();
         TestStore::open(dir)
     }
 
-    /// Like `put`, as a command that has read the row does it.
+    /// Internal: like `put`, as a command that has read the row does it.
+    #[doc(hidden)]
     pub fn change(&mut self, generation: Generation, name: &[u8], row: Row) {
         if self.memtable.row(generation, name).is_none()
             && let Ok(Cached::Found(old)) = self.store.reader().view().row(generation, name)
@@ -85,7 +87,8 @@ impl TestStore {
         self.put(generation, name, row);
     }
 
-    /// The same for `element`.
+    /// Internal: the same for `element`.
+    #[doc(hidden)]
     pub fn change_element(&mut self, key: &ElementKey, value: &[u8]) {
         let at = key.parts();
         if self.memtable.element(at).is_none()
