@@ -20,7 +20,6 @@ use haypile_base::invariant;
 use haypile_base::keyevent::Publication;
 use haypile_base::knobs::{self, Knob};
 use haypile_base::limits;
-use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_commands::program::registry;
@@ -43,6 +42,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 mod ahead;
+mod offers;
 mod patches;
 mod report;
 
@@ -146,6 +146,8 @@ struct ReplicaLink {
     /// The replica is refused if it has diverged in one of these slots, which this node has lost.
     only_there: BTreeSet<SlotName>,
     ahead: ahead::Ahead,
+    /// The damaged slots that it does not offer.
+    withheld: TableSlots,
     /// `Replicas` knows which slots the replica has.
     noted_slots: bool,
     /// `Replicas` knows from which LSNs the replica needs the logs.
@@ -205,6 +207,7 @@ impl ReplicaLink {
             is_listed: is_capture || context.cores.published.is_loading(),
             only_there: BTreeSet::new(),
             ahead: ahead::Ahead::default(),
+            withheld: TableSlots::new(),
             noted_slots: false,
             noted_needs: false,
             first_beat: if is_capture { FirstBeat::Sent } else { FirstBeat::NotDue },
@@ -250,6 +253,7 @@ impl ReplicaLink {
                     self.machine.set_timeout(self.context.cores.silence_max_ms());
                     self.machine.set_earlier(self.context.cores.published.has_earlier_peers());
                     self.handle(Event::Tick { now_ms: steady_ms() });
+                    self.offer_healed_slots();
                 }
             }
             self.send_functions();
@@ -266,14 +270,6 @@ impl ReplicaLink {
         }
         self.wire.finish().await?;
         Ok(self.closed.take().expect("checked above"))
-    }
-
-    fn offer_slots(&mut self, to: Option<NodeId>) {
-        let node = &self.context.cores.node;
-        let Some((offers, assigned)) = self.context.offer.slots(to).zip(node.assigned()) else { return };
-        let (here, slot_counts) = (assigned.here(), node.identity().slot_counts);
-        self.handle(Event::Assigned { here, offers, slot_counts });
-        self.noted_slots = false;
     }
 
     fn takes_side_messages(&self) -> bool {
@@ -622,10 +618,7 @@ impl ReplicaLink {
                 }
                 self.read_chunk(shard);
             }
-            Some(Chunk::Failed(why)) => {
-                self.wire.lingers = true;
-                self.refuse(why);
-            }
+            Some(Chunk::Failed(why)) => self.copy_failed(shard, why),
             None => {
                 let upto = copy.slots;
                 if copy.done < upto {

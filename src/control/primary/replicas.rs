@@ -19,6 +19,7 @@ use haypile_base::error::ClientError;
 use haypile_base::invariant;
 use haypile_base::knobs;
 use haypile_base::limits;
+use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Assignment;
 use haypile_base::slot::set::{self, TableSlots};
@@ -26,6 +27,7 @@ use haypile_cluster::map::FIRST;
 use haypile_engine::scheduler::messages::{LogEnd, Replicate};
 use haypile_storage::binlog::Lsn;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -79,6 +81,8 @@ pub struct Replicas {
     /// By shard: the newest segment in which a link has found damage. No replica may begin with it or with an
     /// older one.
     pub damaged: RefCell<Vec<PathBuf>>,
+    /// By replica: the damaged slots of which it has needed a copy (`link/offers.rs`).
+    pub(super) uncopyable: RefCell<BTreeMap<NodeId, TableSlots>>,
     /// A move of slots to another shard needs this log from here on.
     needed_by_move: Cell<Option<(ShardId, Lsn)>>,
     pub(crate) for_backups: RefCell<ForBackups>,
@@ -100,6 +104,7 @@ impl Replicas {
         let node = &cores.node;
         Replicas {
             retained: RefCell::new(vec![(None, 0); node.logs.len()]),
+            uncopyable: RefCell::default(),
             damaged: RefCell::new(vec![PathBuf::new(); node.logs.len()]),
             listed: ReplicaList::new(&node.data_dir),
             lost: LostSlots::new(&node.data_dir, node.cluster.is_some()),

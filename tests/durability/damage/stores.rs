@@ -2,6 +2,8 @@
 //!
 //! Looks for: a node that stays down although others have its data; a shard that begins empty although nobody has.
 
+use haypile_tests::args;
+use haypile_tests::damage::{flip_in, noise, scrub};
 use haypile_tests::filling::{existing, fill};
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
@@ -160,6 +162,35 @@ fn set_confirmed(primary: &Server, key: &str, value: &str) {
 
 fn has(node: &Server, key: &str, value: &str) -> bool {
     node.client().ask(&format!("GET {key}")) == Value::bulk(value)
+}
+
+#[test]
+fn a_slot_that_cannot_be_copied_holds_up_no_other_and_follows_after_its_salvage() {
+    let short_logs = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "0"];
+    let mut primary =
+        Server::start(Options::shards(1).with(&["--instance-mode", "sharding"]).with(&short_logs));
+    let (replica, long) = (sharded(), noise(1, 100_000));
+    order(&primary, "ADDSLOTS 0-1023");
+    assert_eq!(primary.client().must(&args!["SET", "green", long]), Value::ok());
+    for key in ["low", "red", "{green}2"] {
+        assert_eq!(primary.client().ask(&format!("SET {key} old")), Value::ok());
+    }
+    fill(&mut primary.client(), "{low}", 0..100, 60_000, &[]);
+    primary.terminate();
+    primary.restart();
+    eventually("the log has rolled over", || !log_dir(&primary, 0).join(format!("{:020}.log", 1)).exists());
+    assert!(flip_in(&primary, &long[50_000..50_016]) > 0);
+    scrub(&primary);
+    eventually("a slot is damaged", || primary.client().info("damaged_slots") == 1);
+    order(&replica, &format!("TAKESLOTS 0-1023 127.0.0.1 {}", primary.port()));
+    eventually("it has the other slots", || has(&replica, "low", "old") && has(&replica, "red", "old"));
+    assert_eq!(primary.client().ask("SET red new"), Value::ok());
+    eventually("it follows them", || has(&replica, "red", "new"));
+    assert!(!has(&replica, "{green}2", "old"));
+    let port = primary.port().to_string();
+    let salvage = Command::new(haypile_binary()).args(["salvage", "--yes", "-p", &port]).output().unwrap();
+    assert!(salvage.status.success(), "{salvage:?}");
+    eventually("it has all slots", || has(&replica, "{green}2", "old"));
 }
 
 /// `low` is in slot 161, on the first shard. The second has `green` in 545, `blue` in 692 and `red` in 911.
