@@ -144,7 +144,12 @@ impl World for Service {
             | Fault::LoseTail(..)
             | Fault::Stutter(..)
             | Fault::Crowd(_) => self.make_bad(fault),
-            Fault::Swap(one, other) if one != other && self.swapped.is_none() => {
+            // Only a copy that keeps up can heal damage.
+            Fault::Swap(one, other)
+                if one != other
+                    && self.swapped.is_none()
+                    && self.troubles.damaged.is_none_or(|node| [one, other].contains(&node)) =>
+            {
                 self.swap(one, other);
                 self.swapped = Some((one, other));
             }
