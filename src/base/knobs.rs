@@ -73,6 +73,7 @@ named! {
     SegmentNow ("segment-now", 2..=50),
     UnpreparedBytes ("unprepared-bytes", 1..=20_000),
     PatchSmallValue ("patch-small-value", 1..=3),
+    BlobBytes ("blob-bytes", 8..=2_000),
 }
 
 named! {
@@ -131,6 +132,7 @@ named! {
     ExpiredKeysFound "expired-keys-found",
     PatchAwaitsBase "patch-awaits-base",
     PatchFlushed "patch-flushed",
+    BlobFlushed "blob-flushed",
 }
 
 const OFF: u64 = u64::MAX;

@@ -1,5 +1,5 @@
-//! Long strings whose pieces lie in two column families, because a shard has got that of pieces after they were
-//! written. No piece may be lost or come back: in replies, after a crash, in a backup, or on a replica of any release.
+//! Long strings whose pieces lie in two column families, because a shard has got that of pieces or that of blobs after
+//! they were written. No piece may be lost or come back: in replies, after a crash, in a backup, or on a replica of any release.
 
 use fastrand::Rng;
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
@@ -11,13 +11,17 @@ use std::process::Command;
 const KEYS: usize = 40;
 
 /// So little log is kept that a new replica gets a copy of the files' contents.
-fn options() -> Options {
+fn with_blobs() -> Options {
     Options::shards(1).memory_budget("64MiB").with(&[
         "--binlog-segment-bytes",
         "4MiB",
         "--binlog-retention-bytes",
         "4MiB",
     ])
+}
+
+fn options() -> Options {
+    with_blobs().without("blob-family")
 }
 
 /// Gives a server the same commands as a Redis.
@@ -88,19 +92,28 @@ impl Writer {
     }
 }
 
-fn has_piece_family(server: &Server) -> bool {
+pub fn has_family(server: &Server, family: &str) -> bool {
     let files = std::fs::read_dir(server.data_dir().join("shard-000/db")).expect("it has a store").flatten();
     let options = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS"));
     options
         .flat_map(|file| std::fs::read_to_string(file.path()))
-        .any(|text| text.contains("[CFOptions \"piece\"]"))
+        .any(|text| text.contains(&format!("[CFOptions \"{family}\"]")))
 }
 
 #[test]
 fn they_survive_crashes_backups_and_full_syncs() {
-    let mut server = Server::start(options().with(&["--direct-reads", "yes"]));
+    survive(options(), "piece");
+}
+
+#[test]
+fn their_blobs_survive_crashes_backups_and_full_syncs() {
+    survive(with_blobs(), "blob");
+}
+
+fn survive(options: Options, family: &str) {
+    let mut server = Server::start(options.clone().with(&["--direct-reads", "yes"]));
     let mut writer = Writer::fill(&server);
-    assert!(has_piece_family(&server));
+    assert!(has_family(&server, family));
     for stop in [Server::kill9, Server::terminate, Server::kill9] {
         writer.change(&server);
         stop(&mut server);
@@ -119,7 +132,7 @@ fn they_survive_crashes_backups_and_full_syncs() {
     let data = dir.path().join("data");
     succeeds(haypile().arg("restore").arg(said.lines().next().expect("it names the backup")).arg(&data));
     succeeds(haypile().arg("check").arg(&data));
-    writer.assert_whole(&Server::start_on(&data, options()));
+    writer.assert_whole(&Server::start_on(&data, options));
 }
 
 #[test]
@@ -127,7 +140,7 @@ fn the_switch_prevents_the_family_but_ignores_none() {
     let without = options().without("piece-family");
     let mut server = Server::start(without.clone());
     Writer::fill(&server).assert_whole(&server);
-    assert!(!has_piece_family(&server));
+    assert!(!has_family(&server, "piece") && !has_family(&server, "blob"));
 
     server = Server::start(options());
     let mut writer = Writer::fill(&server);

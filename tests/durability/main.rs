@@ -2,6 +2,7 @@
 
 mod backup;
 mod bank;
+mod blobs;
 mod crash;
 mod crash_types;
 mod damage;

@@ -11,8 +11,15 @@ use std::process::Command;
 /// Lower seeds damage no files, and have neither bad nodes nor aged clusters.
 pub const DAMAGE_FROM: u64 = 10_000_000_000;
 pub const SLOTS: u16 = 1024;
-const FAST_PATHS: [&str; 6] =
-    ["write-batch", "list-ends", "plain-commands", "name-tables", "direct-reads", "piece-family"];
+const FAST_PATHS: [&str; 7] = [
+    "write-batch",
+    "list-ends",
+    "plain-commands",
+    "name-tables",
+    "direct-reads",
+    "piece-family",
+    "blob-family",
+];
 
 /// Settings, each with the chance that it is taken.
 type Choices = &'static [(f64, &'static str)];
@@ -86,6 +93,8 @@ impl Catalog {
         settings.extend((share > 0.0 && rng.random_bool(0.3)).then(|| "segment-now=2".into()));
         // Few values of a case are large enough for patches.
         settings.extend((share > 0.0 && rng.random_bool(0.5)).then(|| "patch-small-value=1".into()));
+        // Or for blobs.
+        settings.extend((share > 0.0 && rng.random_bool(0.4)).then(|| "blob-bytes=16".into()));
         settings
             .extend(FAST_PATHS.iter().filter(|_| rng.random_bool(0.1)).map(|name| format!("without-{name}")));
         let shards = rng.random_range(1..=4);

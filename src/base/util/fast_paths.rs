@@ -23,9 +23,12 @@ pub enum FastPath {
     PieceFamily,
     /// A pipeline that takes long lets the commands of other clients pass.
     TimeSlices,
+    /// Internal: large values get a column family that is not compacted. Those that are there stay without it.
+    #[doc(hidden)]
+    BlobFamily,
 }
 
-const NAMES: [(&str, FastPath); 7] = [
+const NAMES: [(&str, FastPath); 8] = [
     ("write-batch", FastPath::WriteBatch),
     ("list-ends", FastPath::ListEnds),
     ("plain-commands", FastPath::PlainCommands),
@@ -33,6 +36,7 @@ const NAMES: [(&str, FastPath); 7] = [
     ("direct-reads", FastPath::DirectReads),
     ("piece-family", FastPath::PieceFamily),
     ("time-slices", FastPath::TimeSlices),
+    ("blob-family", FastPath::BlobFamily),
 ];
 
 static OFF: LazyLock<Result<Vec<FastPath>, String>> =

@@ -1,18 +1,19 @@
 //! Reads of what a command has missed in memory: rows, elements, and ranges of elements, from the current files.
 
 use super::StoreError;
+use super::blobs::BlobKey;
 use super::block::Block;
 use super::fetched::{FetchedRange, FetchedValue};
 use super::key::{ElementRange, Want, Wanted};
-use super::lookup::{Cached, find};
+use super::lookup::{Cached, find_telling};
 use super::open_db::OpenDb;
-use super::operand::is_void;
 use super::operand_count::operands_met;
 use super::scan::{Step, View};
+use super::stored::is_plain;
 use haypile_base::error::Stop;
+use haypile_base::util::locked;
 use haypile_base::value::copied;
 use rocksdb::ReadTier;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an element is assumed to take in one file until some have been read. Most collections lie in several files.
@@ -24,10 +25,20 @@ pub struct ColdRead {
     wanted: Wanted,
     /// The store had lost ranges, in which a tombstone does not mean that its key was deleted.
     has_lost: bool,
-    /// The last run has met a merge operand, so what it lacks is not the newest entry of its key.
-    has_met_operand: AtomicBool,
+    /// What the last run for a key has looked for last.
+    lacking: Mutex<Lacking>,
     /// What earlier runs have read of a range. Only the thread that runs the read uses it.
     so_far: Mutex<Option<Box<FetchedRange>>>,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Lacking {
+    #[default]
+    Entry,
+    /// That of this flush.
+    Blob(u64),
+    /// What a merge operand applies to, which is not the newest entry of its key.
+    Base,
 }
 
 impl ColdRead {
@@ -36,7 +47,7 @@ impl ColdRead {
             has_lost: !open.db.lost.get().is_empty(),
             open,
             wanted,
-            has_met_operand: AtomicBool::new(false),
+            lacking: Mutex::default(),
             so_far: Mutex::default(),
         }
     }
@@ -53,8 +64,13 @@ impl ColdRead {
             match want {
                 Want::Key(family, key) => {
                     let (db, met) = (&self.open.db, operands_met());
-                    let found = find(db, &db.lost.get(), &self.open.read, *family, key);
-                    self.has_met_operand.store(operands_met() != met, Relaxed);
+                    let mut lacking = Lacking::Entry;
+                    let found =
+                        find_telling(db, &db.lost.get(), &self.open.read, (*family, key), &mut |of| {
+                            lacking =
+                                if of.operand.is_empty() { Lacking::Blob(of.flush) } else { Lacking::Base };
+                        });
+                    *locked(&self.lacking) = if operands_met() == met { lacking } else { Lacking::Base };
                     let found = match found? {
                         Cached::Found(found) => Some(copied(&found)),
                         Cached::Absent => None,
@@ -75,14 +91,18 @@ impl ColdRead {
     /// not get. `salt` comes from a block of the same file that RocksDB has accepted.
     pub fn found_in(&self, block: Block<'_>, salt: u32) -> Option<FetchedValue> {
         let [Want::Key(family, key)] = &self.wanted.0[..] else { return None };
-        if self.has_met_operand.load(Relaxed) {
-            return None;
-        }
+        let lacking = *locked(&self.lacking);
+        let found = match lacking {
+            Lacking::Entry => block.find(salt, key, |stored| match stored {
+                Some(entry) => is_plain(entry).then(|| Some(copied(entry))),
+                None => (!self.has_lost).then_some(None),
+            })??,
+            Lacking::Blob(flush) => {
+                Some(block.find(salt, &BlobKey::encode(flush, *family, key), |blob| blob.map(copied))??)
+            }
+            Lacking::Base => return None,
+        };
         let mut fetched = FetchedValue::default();
-        let found = block.find(salt, key, |value| value.filter(|value| !is_void(value)).map(copied))?;
-        if found.is_none() && self.has_lost {
-            return None;
-        }
         fetched.add_key(*family, key, found);
         Some(fetched)
     }

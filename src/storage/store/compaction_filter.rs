@@ -1,18 +1,19 @@
 //! The compaction filter. It removes elements whose row is gone or refers to a newer version, stale entries
-//! of the time index (`stale_expiries.rs`), and all data of erased generations.
+//! of the time index (`stale_expiries.rs`), all data of erased generations, and blobs that nothing refers to.
 //!
 //! The filter decides only by rows that are flushed. If it trusted a newer row in a memtable, a crash could
 //! bring the old row back without its elements. For this to be correct, an element may be flushed before its
 //! row only under a pin or a marker (`tx/unprepared.rs`). The filter never reads the clock, because expiry is a logged deletion.
 
+use super::blobs::BlobKey;
 use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
-use super::lookup::{has_marker, is_past};
+use super::lookup::{Cached, flush_of_blob, follow, has_marker, is_past, uncached};
 use super::memtable::Memtable;
-use super::operand::is_void;
-use super::pins::Pins;
+use super::pins::{PinEntry, Pins};
 use super::row::Version;
 use super::stale_expiries::StaleExpiries;
+use super::stored::{Reference, Stored};
 use haypile_base::knobs;
 use haypile_base::util::yielding;
 use rocksdb::ReadOptions;
@@ -21,6 +22,7 @@ use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilt
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::ffi::CStr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 /// Enough for a FLUSHALL of 16 databases with 1,024 slots each.
@@ -38,6 +40,8 @@ pub(super) struct FilterState {
     last_erased: Mutex<VecDeque<Generation>>,
     /// One entry for each `IngestGuard`.
     ingesting: Mutex<Vec<Ingesting>>,
+    /// Compactions put the blobs of the flushes up to this one in place of their references.
+    pub inlines_up_to: AtomicU64,
 }
 
 /// A memtable whose files RocksDB may have ingested for some column families, but not yet for all. None if it
@@ -127,6 +131,29 @@ impl FilterState {
                 && before.iter().chain(&self.pins.all()).all(|pin| pin.allows_removal(row, version, element))
         })
     }
+
+    /// Whether neither the files nor a pinned snapshot refer to a blob, or it is that of a dead element.
+    pub fn is_blob_dead(&self, blob: &BlobKey<'_>) -> bool {
+        let (family, key) = blob.entry();
+        let owner = match family {
+            Family::Row => split_row_key(&key).map(|(generation, name)| (generation, name, None)),
+            _ => split_element_key(&key)
+                .map(|(generation, name, version, _)| (generation, name, Some(version))),
+        };
+        // A flush ingests its references after its blobs.
+        let Some((generation, name, version)) = owner.filter(|(of, name, _)| !self.awaits_row(*of, name))
+        else {
+            return false;
+        };
+        let is_unused = |db: &Database, pin: Option<&Arc<PinEntry>>| {
+            let mut read = ReadOptions::default();
+            pin.into_iter().for_each(|pin| read.set_snapshot(pin.snapshot()));
+            flush_of_blob(db, &read, (family, &key)).is_ok_and(|flush| flush != Some(blob.flush))
+        };
+        // A reference never comes back, so a pin that begins after the first lookup needs none.
+        self.check(|db| is_unused(db, None) && self.pins.all().iter().all(|pin| is_unused(db, Some(pin))))
+            || version.is_some_and(|version| self.is_dead(&row_key(generation, name), version, &key))
+    }
 }
 
 /// Held while RocksDB ingests a memtable's files one by one. Meanwhile compaction keeps time index entries
@@ -177,6 +204,8 @@ impl CompactionFilterFactory for Factory {
             erased: self.filter_state.erased(),
             last: None,
             outdated: StaleExpiries::new(),
+            inlines_up_to: self.filter_state.inlines_up_to.load(Relaxed),
+            inlined: Vec::new(),
         }
     }
 
@@ -193,6 +222,9 @@ pub(super) struct Filter {
     /// The last element's key without its sub, and whether it is garbage: elements of one version are adjacent.
     last: Option<(Key, bool)>,
     outdated: StaleExpiries,
+    inlines_up_to: u64,
+    /// What the last reference was replaced by.
+    inlined: Vec<u8>,
 }
 
 impl Filter {
@@ -207,7 +239,24 @@ impl Filter {
                 self.erased.contains(&generation) || !is_ingesting && self.filter_state.check(is_outdated)
             }),
             Family::Element | Family::Piece => self.is_dead(key),
+            Family::Blob => BlobKey::decode(key).is_some_and(|blob| self.filter_state.is_blob_dead(&blob)),
         }
+    }
+
+    /// A reference stays if its blob cannot be read.
+    fn inline(&mut self, key: &[u8], reference: Reference<'_>) -> Decision {
+        let is_read = self.filter_state.check(|db| {
+            let Ok(Cached::Found(entry)) = follow(db, &uncached(), (self.family, key), reference) else {
+                return false;
+            };
+            self.inlined = Stored::Entry(&entry).encode().into_owned();
+            true
+        });
+        if !is_read {
+            return Decision::Keep;
+        }
+        // SAFETY: RocksDB copies the bytes before it calls this filter again or drops it.
+        Decision::Change(unsafe { &*std::ptr::from_ref(&self.inlined[..]) })
     }
 
     /// What is dead stays dead, so the answer for one element holds for the others of its version.
@@ -229,7 +278,14 @@ impl Filter {
 impl CompactionFilter for Filter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
         yielding::step();
-        if is_void(value) || self.is_garbage(key) { Decision::Remove } else { Decision::Keep }
+        match if self.family == Family::Blob { Stored::Entry(value) } else { Stored::decode(value) } {
+            Stored::Void => Decision::Remove,
+            _ if self.is_garbage(key) => Decision::Remove,
+            Stored::Reference(reference) if reference.flush <= self.inlines_up_to => {
+                self.inline(key, reference)
+            }
+            Stored::Reference(_) | Stored::Entry(_) => Decision::Keep,
+        }
     }
 
     fn name(&self) -> &CStr {

@@ -5,8 +5,9 @@
 //! for that, and its shard goes on with the result (`repair.rs`, `directories.rs`).
 //!
 //! The keys that the bad blocks may have had become *lost ranges* (`lost.rs`). Older values of these keys get tombstones.
-//! A merge operand above a lost base counts as one (`operand.rs`). So an entry that is found in a lost range is right, and a key that is absent there is unknown. A range is no longer
-//! lost when another copy has supplied its entries (`heal.rs`), or the operator has given them up (`salvage.rs`).
+//! A merge operand above a lost base counts as one, and so does a reference to a lost blob. So an entry that is found in a
+//! lost range is right, and a key that is absent there is unknown. A range is no longer lost when another copy has supplied
+//! its entries (`heal.rs`), or the operator has given them up (`salvage.rs`).
 //!
 //! `blocks.rs`, `table.rs`, `table_writer.rs` and `manifest.rs` depend on RocksDB's formats. Whatever has a right
 //! checksum and is still not understood is an error, and never counts as damage.

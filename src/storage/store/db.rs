@@ -41,7 +41,7 @@ use rocksdb::{ReadOptions, ReadTier, WriteOptions};
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// How far RocksDB is behind with compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -240,6 +240,7 @@ impl Store {
         FlushJob {
             open: self.open.clone(),
             number,
+            rewrites: 0,
             frozen,
             form: if self.takes_operands() && self.open.has_format_of_operands() {
                 Form::Patched
@@ -253,6 +254,12 @@ impl Store {
     #[doc(hidden)]
     pub fn takes_operands(&self) -> bool {
         self.open.setup.takes_operands()
+    }
+
+    /// Internal: whether flushes may keep large values apart. They do not until this is called.
+    #[doc(hidden)]
+    pub fn allow_blobs(&self, are_allowed: bool) {
+        self.open.blobs.are_allowed.store(are_allowed, Relaxed);
     }
 
     /// A job that has RocksDB ingest the files of a memtable, and then those of copied slots. The log must be

@@ -3,6 +3,7 @@
 //! because they would slow every read that passes them.
 
 use super::StoreError;
+use super::blobs::ranges_of_elements;
 use super::key::{Family, Generation, Key, element_key, last_key, prefix, row_key};
 use super::lookup::slot_entries;
 use super::open_db::OpenDb;
@@ -163,12 +164,14 @@ impl CompactJob {
     }
 
     pub fn run(&self) -> Result<Compacted, StoreError> {
+        let blobs = ranges_of_elements(&self.open.db, &self.from, &self.to)?;
         for family in self.open.db.existing(Family::OF_ELEMENTS) {
             let compacted = self.run_in(family)?;
             if compacted != Compacted::Done {
                 return Ok(compacted);
             }
         }
+        blobs.iter().for_each(|[from, to]| compact(&self.open, Family::Blob, Some((from, to))));
         Ok(Compacted::Done)
     }
 

@@ -1,12 +1,13 @@
 //! A RocksDB database with its column families.
 //!
-//! The family of pieces is created while other threads use the database. The `rocksdb` crate allows that only with a
+//! The optional families are created while other threads use the database. The `rocksdb` crate allows that only with a
 //! lock around every use of a family, so the handles are kept here.
 
 use super::damage::lost::{Lost, SharedLost};
 use super::key::Family;
 use super::sst_file::checked;
 use librocksdb_sys as ffi;
+use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, Options};
 use std::ffi::CString;
 use std::ops::Deref;
@@ -64,6 +65,12 @@ impl Database {
 
     pub fn has(&self, family: Family) -> bool {
         self.handles[family as usize].get().is_some()
+    }
+
+    /// False if that cannot be found out.
+    pub fn has_files(&self, family: Family) -> bool {
+        let bytes = || self.property_int_value_cf(self.family(family), LIVE_SST_FILES_SIZE);
+        self.has(family) && matches!(bytes(), Ok(Some(1..)))
     }
 
     /// Those of these families that the database has.

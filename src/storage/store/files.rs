@@ -2,7 +2,8 @@
 //! and the compaction of a range of slots. All of it may block.
 
 use super::StoreError;
-use super::erase::{DeadElements, compact_with};
+use super::blobs::{quarters, ranges_of_elements};
+use super::erase::{DeadElements, compact, compact_with};
 use super::key::{Family, Generation, element_key, last_key, prefix};
 use super::open_db::OpenDb;
 use super::sizes::Sizes;
@@ -46,7 +47,8 @@ impl Files {
         let files = open.db.live_files().map_err(StoreError::of("listing the files"))?;
         let of = |family: Family| files.iter().filter(move |file| file.column_family_name == family.name());
         let mut space = FileSpace {
-            live_bytes: bytes(files.iter()),
+            // A blob that is being put back in place is in two files for a while.
+            live_bytes: bytes(files.iter()) - bytes(of(Family::Blob)),
             all_bytes: open.sum(TOTAL_SST_FILES_SIZE)?,
             is_compacting: open.count(Family::Row, NUM_RUNNING_COMPACTIONS)? > 0,
             row_bytes: entry_bytes(of(Family::Row)),
@@ -56,7 +58,7 @@ impl Files {
         space.all_bytes += self.delete_obsolete(space.is_compacting)?;
         space.compaction_bytes = space.live_bytes.min(open.level_sizes(Family::Row).compaction);
         let mut after_flush_bytes = 0;
-        for family in open.db.existing(Family::ALL) {
+        for family in open.db.existing(Family::ALL).filter(|family| *family != Family::Blob) {
             let base_level = open.base_level(family)?;
             let input_bytes = bytes(of(family).filter(|file| file.level <= base_level));
             if of(family).any(|file| file.level == 0) {
@@ -99,14 +101,19 @@ impl Files {
         Ok((self.open.file_bytes(Family::Row)? + 1) as f64 / (data_bytes + 1) as f64)
     }
 
-    /// The approximate size of the elements of one version of a key. Reads no data.
+    /// The approximate size of the elements of one version of a key. Reads no data unless the store has blobs.
     pub fn element_bytes(&self, of: &DeadElements) -> u64 {
         // No tag is 255, so the second key is above all elements of the version.
         let [from, to] =
             [&[][..], &[u8::MAX]].map(|sub| element_key(of.incarnation, &of.name, of.version, sub));
         let range = [Range::new(&from, &to)];
         let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &range);
-        self.open.db.existing(Family::OF_ELEMENTS).flat_map(bytes).sum()
+        // An error is reported by whatever needs the elements.
+        let blobs = ranges_of_elements(&self.open.db, &from, &to).unwrap_or_default();
+        let blob_bytes = blobs.iter().flat_map(|[from, to]| {
+            self.open.db.get_approximate_sizes_cf(self.open.family(Family::Blob), &[Range::new(from, to)])
+        });
+        self.open.db.existing(Family::OF_ELEMENTS).flat_map(bytes).chain(blob_bytes).sum()
     }
 
     /// A number for `is_read_before`, which stands for what the files hold now.
@@ -136,6 +143,26 @@ impl Files {
                 if family == Family::Row { of_rows } else { BottommostLevelCompaction::ForceOptimized };
             compact_with(&self.open, family, Some((&prefix(first), &last_key(last))), last_level);
         }
+    }
+
+    /// Internal: whether `inline_blobs` has work. Takes RocksDB's mutex.
+    #[doc(hidden)]
+    pub fn has_blobs(&self) -> bool {
+        self.open.db.has_files(Family::Blob)
+    }
+
+    /// Internal: puts blobs in place of their references, a quarter at a time, since it needs their space once more. Those
+    /// that a snapshot needs or a merge operand covers are left for the next call.
+    #[doc(hidden)]
+    pub fn inline_blobs(&self) -> Result<(), StoreError> {
+        let open = &self.open;
+        for flush in quarters(&open.db)?.into_iter().take_while(|_| !open.blobs.are_allowed.load(Relaxed)) {
+            open.filter_state.inlines_up_to.store(flush, Relaxed);
+            open.db.existing(Family::OF_SLOTS).for_each(|family| compact(open, family, None));
+            compact(open, Family::Blob, Some((&[0], &(flush + 1).to_be_bytes())));
+        }
+        open.filter_state.inlines_up_to.store(0, Relaxed);
+        Ok(())
     }
 
     pub fn compact_time_index(&self) {

@@ -2,9 +2,11 @@
 //!
 //! The log must be stable up to the memtable's last record before the files are ingested. The file of rows is
 //! ingested last, because it contains the system rows that mark the flush as complete. After a crash between
-//! two files, recovery replays the log over those that were ingested.
+//! two files, recovery replays the log over those that were ingested. The file of blobs is ingested first, because the
+//! others refer to it.
 
 use super::StoreError;
+use super::blobs::{BlobWriter, small_files_at_end};
 use super::compaction_filter::IngestGuard;
 use super::erase::compact;
 use super::expiries::ExpiryEntries;
@@ -26,12 +28,14 @@ use haypile_base::util::yielding;
 use haypile_base::{invariant, sometimes};
 use rocksdb::{IngestExternalFileOptions, ReadOptions, ReadTier};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// How long a flush waits for a damaged file to be replaced. Writes soon wait too.
 const REPAIR_WAIT: Duration = Duration::from_secs(120);
+/// A file of blobs is small if it has less than one in so many bytes of those that compactions write.
+const SMALL_FILE_PARTS: u64 = 8;
 
 /// An immutable memtable, with the other data that is flushed together with it.
 pub struct FrozenMemtable {
@@ -60,11 +64,14 @@ pub enum WriteError {
 /// What was noted while a memtable's files were written.
 struct Contents {
     /// About one key per block. Reading these keys loads the new blocks into the block cache.
-    blocks: [(Family, Vec<Key>); 2],
+    blocks: Box<[(Family, Vec<Key>); 3]>,
     deleted_rows: u64,
     /// Key ranges of the other column families that consist mostly of deletions.
     deleted_ranges: Vec<(Family, Key, Key)>,
     piece_bytes: usize,
+    /// Uncompressed: of all entries, and of the large ones that are whole.
+    all_bytes: usize,
+    large_bytes: usize,
     has_operands: bool,
     /// By `Family`: the first and the last key of its file.
     ranges: Box<[(Key, Key); Family::ALL.len()]>,
@@ -80,6 +87,9 @@ pub struct MemtableFiles {
     frozen: Arc<FrozenMemtable>,
     /// That of the `FlushJob`.
     number: u64,
+    rewrites: u32,
+    /// The instance of the store that has ingested the blobs.
+    blobs_in: Option<Weak<OpenDb>>,
     /// One of them was found damaged.
     is_written_again: bool,
     /// They must be written again without operands, and the disk was too full for that.
@@ -127,6 +137,8 @@ pub struct FlushJob {
     pub(super) open: Arc<OpenDb>,
     /// Part of the file names. It must be unique while the store is open.
     pub(super) number: u64,
+    /// How often the memtable was written before. It is part of the file names, too.
+    pub(super) rewrites: u32,
     pub(super) frozen: Arc<FrozenMemtable>,
     pub(super) form: Form,
 }
@@ -146,8 +158,9 @@ impl FlushJob {
     pub fn run(&self) -> Result<MemtableFiles, WriteError> {
         let mut made = Default::default();
         let written = self.write(&mut made);
-        let [rows, elements, times, pieces] = made;
+        let [rows, elements, times, pieces, blobs] = made;
         let files = [
+            (Family::Blob, blobs),
             (Family::Piece, pieces),
             (Family::Element, elements),
             (Family::Time, times),
@@ -159,12 +172,13 @@ impl FlushJob {
         match written.and_then(|contents| Ok((contents, file_bytes?))) {
             Ok((mut contents, file_bytes)) => {
                 contents.sizes.compress_to(file_bytes);
-                let (frozen, number) = (self.frozen.clone(), self.number);
                 Ok(MemtableFiles {
                     files,
                     contents,
-                    frozen,
-                    number,
+                    frozen: self.frozen.clone(),
+                    number: self.number,
+                    rewrites: self.rewrites,
+                    blobs_in: None,
                     is_written_again: false,
                     lacks_room: false,
                     ingest_guard: None,
@@ -181,73 +195,96 @@ impl FlushJob {
         }
     }
 
-    fn write(&self, [rows, elements, times, pieces]: &mut [Option<PathBuf>; 4]) -> Result<Contents, String> {
+    fn write(&self, made: &mut [Option<PathBuf>; Family::ALL.len()]) -> Result<Contents, String> {
         let FrozenMemtable { memtable, own_rows, .. } = &*self.frozen;
+        let (builder, [rows, elements, times, pieces, blobs]) = (&self.open.sst_builder, made);
+        let of_blobs =
+            self.open.large_indexes.applied_to(Family::Blob, builder.lasting(Family::Blob, true).clone())?;
         let file = |family: Family, made| {
-            let name = format!("memtable-{}-{:?}.{}", self.number, self.form, family.name());
-            self.open.sst_builder.writer(self.open.sst_builder.fresh(family), family, name, made)
+            let name = format!("memtable-{}-{}.{}", self.number, self.rewrites, family.name());
+            builder.writer(
+                if family == Family::Blob { &of_blobs } else { builder.fresh(family) },
+                family,
+                name,
+                made,
+            )
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
         let (mut pieces, mut piece_bytes) = (file(Family::Piece, pieces), 0);
-        let (mut encoded, mut entries, mut sizes) = (Vec::new(), Vec::new(), FlushSizes::default());
-        // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
-        let (cache_only, mut deleted_rows) = (reading(ReadTier::BlockCache), 0);
-        let (db, lost) = (&self.open.db, self.open.db.lost.get());
-        let is_absent =
-            |key: &Key| matches!(find(db, &lost, &cache_only, Family::Row, key), Ok(Cached::Absent));
+        let mut blobs = self.open.blobs.writer(&self.open.db, file(Family::Blob, blobs));
+        let (mut entries, mut sizes, mut deleted_rows) = (Vec::new(), FlushSizes::default(), 0);
         for (key, value) in own_rows.iter() {
             rows.put(key, value)?;
         }
         sizes.note_system_rows(rows.written_bytes());
         for (generation, keys) in memtable.sorted() {
             invariant!(generation != Generation::SYSTEM, "no key is stored among the system rows");
-            let (mut own, bases) = (GenerationSizes::default(), self.bases(generation));
-            for (name, written) in keys.rows() {
-                let key = row_key(generation, name);
-                match &written.row {
-                    Some(Some(row)) => {
-                        encoded.clear();
-                        row.encode_into(&mut encoded);
-                        let operand = bases.and_then(|bases| {
-                            self.operand(bases, Family::Row, &key, &encoded, row_value(row)?)
-                        });
-                        put(&mut rows, &mut own, &key, &encoded, operand)?;
-                        let expiring = row.expire_ms.into_iter().chain(row.field_expire_ms);
-                        entries.extend(
-                            expiring.map(|expire_ms| (expire_ms, generation, &name[..], IndexChange::In)),
-                        );
-                    }
-                    Some(None) if !is_absent(&key) => {
-                        rows.delete(&key)?;
-                        own.note(&key, None);
-                        deleted_rows += 1;
-                    }
-                    Some(None) | None => {}
-                }
-            }
-            piece_bytes += self.write_elements((generation, keys), [&mut elements, &mut pieces], &mut own)?;
-            sizes.generations.push((generation, own));
+            let mut out = Output { blobs: &mut blobs, sizes: GenerationSizes::default() };
+            deleted_rows += self.write_rows((generation, &keys), &mut rows, &mut out, &mut entries)?;
+            piece_bytes += self.write_elements((generation, keys), [&mut elements, &mut pieces], &mut out)?;
+            sizes.generations.push((generation, out.sizes));
         }
-        [&mut rows, &mut elements, &mut pieces].into_iter().try_for_each(SstWriter::finish)?;
+        let BlobWriter { file: mut blobs, large_bytes, .. } = blobs;
+        [&mut rows, &mut elements, &mut pieces, &mut blobs].into_iter().try_for_each(SstWriter::finish)?;
         let has_operands = [&rows, &elements, &pieces].into_iter().any(SstWriter::has_operands);
         let mut times = file(Family::Time, times);
         self.write_time_index(entries, &mut times)?;
-        let whole_keys = Box::new([&rows, &elements, &times, &pieces].map(SstWriter::whole_key));
+        let whole_keys = Box::new([&rows, &elements, &times, &pieces, &blobs].map(SstWriter::whole_key));
         let deleted = [(Family::Element, elements.deleted), (Family::Time, times.deleted)].into_iter();
         let deleted =
             deleted.flat_map(|(family, ranges)| ranges.into_iter().map(move |of| (family, of.from, of.to)));
-        let blocks = [(Family::Row, rows.blocks), (Family::Element, elements.blocks)];
-        let ranges = Box::new([rows.range, elements.range, times.range, pieces.range]);
+        let blocks =
+            [(Family::Row, rows.blocks), (Family::Element, elements.blocks), (Family::Blob, blobs.blocks)];
         Ok(Contents {
-            blocks,
+            blocks: Box::new(blocks),
             deleted_rows,
             deleted_ranges: deleted.collect(),
             piece_bytes,
+            all_bytes: sizes.generations.iter().map(|(_, own)| own.bytes as usize).sum(),
+            large_bytes,
             has_operands,
-            ranges,
+            ranges: Box::new([rows.range, elements.range, times.range, pieces.range, blobs.range]),
             whole_keys,
             sizes,
         })
+    }
+
+    /// Adds their expiry times to `entries`. Returns the number of tombstones.
+    fn write_rows<'m>(
+        &self,
+        (generation, keys): (Generation, &SortedKeys<'m>),
+        rows: &mut SstWriter<'_>,
+        out: &mut Output<'_, '_>,
+        entries: &mut Vec<(u64, Generation, &'m [u8], IndexChange)>,
+    ) -> Result<u64, String> {
+        let (bases, mut encoded, mut deleted_rows) = (self.bases(generation), Vec::new(), 0);
+        // All older memtables are flushed, so a row that is absent from the files needs no tombstone.
+        let (db, lost, cache_only) = (&self.open.db, self.open.db.lost.get(), reading(ReadTier::BlockCache));
+        let is_absent =
+            |key: &Key| matches!(find(db, &lost, &cache_only, Family::Row, key), Ok(Cached::Absent));
+        for (name, written) in keys.rows() {
+            let key = row_key(generation, name);
+            match &written.row {
+                Some(Some(row)) => {
+                    encoded.clear();
+                    row.encode_into(&mut encoded);
+                    let operand = bases
+                        .and_then(|bases| self.operand(bases, Family::Row, &key, &encoded, row_value(row)?));
+                    out.put(rows, &key, &encoded, operand)?;
+                    let expiring = row.expire_ms.into_iter().chain(row.field_expire_ms);
+                    entries.extend(
+                        expiring.map(|expire_ms| (expire_ms, generation, &name[..], IndexChange::In)),
+                    );
+                }
+                Some(None) if !is_absent(&key) => {
+                    rows.delete(&key)?;
+                    out.sizes.note(&key, None);
+                    deleted_rows += 1;
+                }
+                Some(None) | None => {}
+            }
+        }
+        Ok(deleted_rows)
     }
 
     /// Returns the bytes of the pieces among them.
@@ -255,7 +292,7 @@ impl FlushJob {
         &self,
         (generation, keys): (Generation, SortedKeys<'_>),
         [elements, pieces]: [&mut SstWriter<'_>; 2],
-        own: &mut GenerationSizes,
+        out: &mut Output<'_, '_>,
     ) -> Result<usize, String> {
         let (has_piece_family, bases, mut piece_bytes) =
             (self.open.db.has(Family::Piece), self.bases(generation), 0);
@@ -267,11 +304,11 @@ impl FlushJob {
             if let Some(value) = element.value() {
                 let file = if family == Family::Piece { &mut *pieces } else { &mut *elements };
                 let operand = bases.and_then(|bases| self.operand(bases, family, &key, value, value));
-                put(file, own, &key, value, operand)?;
+                out.put(file, &key, value, operand)?;
                 continue;
             }
-            own.note(&key, None);
-            own.deleted_elements += 1;
+            out.sizes.note(&key, None);
+            out.sizes.deleted_elements += 1;
             // In both families, or a piece from before that of pieces was created would come back.
             elements.delete(&key)?;
             if family == Family::Piece {
@@ -295,18 +332,15 @@ impl FlushJob {
         value: &[u8],
     ) -> Option<Vec<u8>> {
         let db = &self.open.db;
-        let stored = || db.get_pinned_cf_opt(db.family(family), key, &self.open.read);
         let operand = operand::between(bases.get(family, key)?, entry, value)?;
         // A piece that was written before its family was created is in another one.
         if family == Family::Piece && db.key_may_exist_cf(db.family(Family::Element), key) {
-            stored().ok().flatten()?;
+            db.get_pinned_cf_opt(db.family(family), key, &self.open.read).ok().flatten()?;
         }
         invariant!(
-            stored()
-                .ok()
-                .is_none_or(|older| older.and_then(|older| operand::apply(&older, &operand)).as_deref()
-                    == Some(entry))
-                || !self.open.setup.takes_operands(),
+            find(db, &db.lost.get(), &self.open.read, family, key).ok().is_none_or(|older| {
+                matches!(older, Cached::Found(older) if operand::apply(&older, &operand).as_deref() == Some(entry))
+            }) || !self.open.setup.takes_operands(),
             "the files have the base of an operand"
         );
         sometimes!(PatchFlushed);
@@ -336,18 +370,27 @@ impl FlushJob {
     }
 }
 
-fn put(
-    file: &mut SstWriter<'_>,
-    sizes: &mut GenerationSizes,
-    key: &Key,
-    entry: &[u8],
-    operand: Option<Vec<u8>>,
-) -> Result<(), String> {
-    let operand = operand.filter(|_| file.takes_operands());
-    sizes.note(key, Some(operand.as_deref().unwrap_or(entry)));
-    match operand {
-        Some(operand) => file.merge(key, &operand),
-        None => file.put(key, entry),
+/// Takes the entries of one generation.
+struct Output<'b, 'f> {
+    blobs: &'b mut BlobWriter<'f>,
+    sizes: GenerationSizes,
+}
+
+impl Output<'_, '_> {
+    fn put(
+        &mut self,
+        file: &mut SstWriter<'_>,
+        key: &Key,
+        entry: &[u8],
+        operand: Option<Vec<u8>>,
+    ) -> Result<(), String> {
+        let operand =
+            operand.filter(|operand| file.takes_operands() && self.blobs.takes_operand(entry, operand));
+        self.sizes.note(key, Some(operand.as_deref().unwrap_or(entry)));
+        match operand {
+            Some(operand) => file.merge(key, &operand),
+            None => self.blobs.put(file, key, entry),
+        }
     }
 }
 
@@ -381,7 +424,10 @@ impl IngestJob {
             matches!(self.files.files.last(), Some((Family::Row, _))),
             "the rows, which complete a flush, are ingested last"
         );
-        if self.files.contents.has_operands && !self.open.setup.takes_operands() {
+        // A repair knows which blobs were in use only by the references that it finds.
+        let may_lack_blobs =
+            self.files.blobs_in.as_ref().is_some_and(|of| of.as_ptr() != Arc::as_ptr(&self.open));
+        if may_lack_blobs || self.files.contents.has_operands && !self.open.setup.takes_operands() {
             match self.write_whole() {
                 Ok(()) => {}
                 Err(WriteError::NoRoom) => {
@@ -391,12 +437,9 @@ impl IngestJob {
                 Err(WriteError::Fault(error)) => return Err(error),
             }
         }
-        self.files.frozen.readers.keep_state(&self.open);
-        let memtable = Some(self.files.frozen.memtable.clone());
-        self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state, memtable));
-        while let Some((family, path)) = self.files.files.first() {
-            match self.ingest(*family, path) {
-                Ok(()) => drop(self.files.files.remove(0)),
+        while !self.files.files.is_empty() {
+            match self.ingest_next() {
+                Ok(()) => {}
                 Err(StoreError::RocksDb { cause, .. }) if is_out_of_space(&cause) => {
                     self.files.damaged_since = None;
                     return Ok(Ingested::Later { files: self.files, copied: self.copied });
@@ -418,8 +461,8 @@ impl IngestJob {
         if self.open.blocks.holds_data() {
             self.warm().or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
         }
-        let Contents { deleted_rows: rows, deleted_ranges: ranges, piece_bytes, .. } = self.files.contents;
-        self.open.piece_family.create_if_useful(&self.open.db, piece_bytes)?;
+        self.adapt_families()?;
+        let Contents { deleted_rows: rows, deleted_ranges: ranges, .. } = self.files.contents;
         let deleted = DeletedJob { open: self.open.clone(), rows, ranges };
         let not_taken = ingest::ingest(&self.open, self.copied).err();
         self.open.write_system_rows();
@@ -428,6 +471,18 @@ impl IngestJob {
         let name_tables =
             (self.open.builds_name_tables && *max_bytes > 0).then(|| older.after(memtable, *max_bytes));
         Ok(Ingested::All { not_taken, deleted, name_tables: name_tables.unwrap_or_default() })
+    }
+
+    /// Creates the families that such flushes need, and has small files of blobs merged.
+    fn adapt_families(&mut self) -> Result<(), StoreError> {
+        let (open, contents) = (&self.open, &mut self.files.contents);
+        open.blobs.note_flush(&open.db, contents.all_bytes, contents.large_bytes);
+        if !open.blobs.are_written(&open.db) {
+            return open.piece_family.create_if_useful(&open.db, contents.piece_bytes);
+        }
+        let small = small_files_at_end(&open.db, open.usual_sizes.file / SMALL_FILE_PARTS)?;
+        contents.deleted_ranges.extend(small.map(|(from, to)| (Family::Blob, from, to)));
+        Ok(())
     }
 
     /// The memtable still has all that a damaged file of its own has lost. Files that were ingested before may be ingested
@@ -448,18 +503,40 @@ impl IngestJob {
     /// Replaces the files by ones without merge operands, which need nothing of the store's files.
     fn write_whole(&mut self) -> Result<(), WriteError> {
         let (open, frozen) = (self.open.clone(), self.files.frozen.clone());
+        let (number, rewrites) = (self.files.number, self.files.rewrites + 1);
         let MemtableFiles { files, contents, .. } =
-            FlushJob { open, number: self.files.number, frozen, form: Form::Whole }.run()?;
+            FlushJob { open, number, rewrites, frozen, form: Form::Whole }.run()?;
         std::mem::replace(&mut self.files.files, files).iter().for_each(|(_, path)| discard(path));
-        self.files.contents = contents;
+        (self.files.contents, self.files.rewrites) = (contents, rewrites);
+        (self.files.blobs_in, self.files.lacks_room) = (None, false);
         Ok(())
+    }
+
+    fn ingest_next(&mut self) -> Result<(), StoreError> {
+        self.files.frozen.readers.keep_state(&self.open);
+        let memtable = Some(self.files.frozen.memtable.clone());
+        self.files.ingest_guard.get_or_insert_with(|| IngestGuard::new(&self.open.filter_state, memtable));
+        let (family, path) = &self.files.files[0];
+        self.ingest(*family, path)?;
+        if self.files.files.remove(0).0 == Family::Blob {
+            self.files.blobs_in = Some(Arc::downgrade(&self.open));
+        }
+        Ok(())
+    }
+
+    /// Stops as a full disk would.
+    #[cfg(test)]
+    pub(super) fn ingest_only_blobs(mut self) -> MemtableFiles {
+        self.ingest_next().expect("the disk works");
+        assert!(self.files.blobs_in.is_some());
+        self.files
     }
 
     fn ingest(&self, family: Family, path: &Path) -> Result<(), StoreError> {
         const DOING: &str = "ingesting a memtable's files";
         let range = &self.files.contents.ranges[family as usize];
         let (key, mut placeholders) = (&self.files.contents.whole_keys[family as usize], [None, None]);
-        let written = match needs_placeholders(&self.open, family, range)? {
+        let written = match family != Family::Blob && needs_placeholders(&self.open, family, range)? {
             true => write_placeholders(&self.open.sst_builder, family, key, &mut placeholders),
             false => Ok(()),
         };
@@ -467,6 +544,8 @@ impl IngestJob {
         let taken = written.map_err(|cause| StoreError::RocksDb { doing: DOING, cause }).and_then(|()| {
             let mut options = IngestExternalFileOptions::default();
             options.set_move_files(true);
+            // With a sequence number, RocksDB would rewrite the blobs to remove it. No snapshot has their references.
+            options.set_snapshot_consistency(family != Family::Blob);
             let paths = placeholders.clone().chain([path]).collect();
             let taken = self.open.db.ingest_external_file_cf_opts(self.open.family(family), &options, paths);
             taken.map_err(StoreError::of(DOING))
@@ -478,7 +557,7 @@ impl IngestJob {
     /// Brings the new blocks into the block cache: what was just written is likely to be read.
     fn warm(&self) -> Result<(), StoreError> {
         let read = ReadOptions::default();
-        for (family, keys) in &self.files.contents.blocks {
+        for (family, keys) in &*self.files.contents.blocks {
             for key in keys {
                 yielding::step();
                 let found = self.open.db.get_pinned_cf_opt(self.open.family(*family), key, &read);
@@ -493,7 +572,8 @@ impl IngestJob {
 const READERS_CHECKS: u32 = 5;
 const READERS_PAUSE: Duration = Duration::from_millis(300);
 
-/// Compacts key ranges that are mostly deleted, because every scan there has to skip all the tombstones.
+/// Compacts key ranges that are mostly deleted, because every scan there has to skip all the tombstones. It also merges
+/// small files of blobs.
 pub struct DeletedJob {
     open: Arc<OpenDb>,
     /// The number of flushed rows that the memtable has deleted.

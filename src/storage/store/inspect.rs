@@ -9,8 +9,7 @@ use super::damage::lost::Lost;
 use super::damage::table::{FileError, verify_file};
 use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
-use super::lookup::slot_entries;
-use super::operand::is_void;
+use super::lookup::{Cached, entry_of, slot_entries};
 use super::options;
 use super::row::Row;
 use super::slots::SlotEntry;
@@ -163,16 +162,18 @@ impl Inspected {
         if self.lost().meets(generation) {
             return Err(StoreError::Lost);
         }
-        let (from, to) = range.bounds(generation);
+        let ((from, to), of_blobs) = (range.bounds(generation), ReadOptions::default());
         for family in self.db.existing(Family::OF_SLOTS).filter(|of| (*of != Family::Row) == range.element) {
             let mut read = ReadOptions::default();
             read.set_iterate_upper_bound(to.clone());
             let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
             iter.seek(&from);
-            while iter
-                .item()
-                .is_some_and(|(key, value)| is_void(value) || visit(&key[size_of::<Generation>()..], value))
-            {
+            while let Some((key, stored)) = iter.item() {
+                if let Cached::Found(entry) = entry_of(&self.db, &of_blobs, (family, key), stored)?
+                    && !visit(&key[size_of::<Generation>()..], &entry)
+                {
+                    break;
+                }
                 iter.next();
             }
             iter.status().map_err(StoreError::of("reading the store"))?;
@@ -190,9 +191,10 @@ impl Inspected {
         read.set_readahead_size(READAHEAD_BYTES);
         let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
         iter.seek_to_first();
-        while let Some((key, value)) = iter.item() {
-            if !is_void(value) {
-                look(key, value).map_err(|why| StoreError::damaged("a row", why, key))?;
+        let of_blobs = ReadOptions::default();
+        while let Some((key, stored)) = iter.item() {
+            if let Cached::Found(entry) = entry_of(&self.db, &of_blobs, (family, key), stored)? {
+                look(key, &entry).map_err(|why| StoreError::damaged("a row", why, key))?;
             }
             iter.next();
         }

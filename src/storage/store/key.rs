@@ -47,10 +47,14 @@ pub enum Family {
     Time,
     /// Pieces of long strings that were written since this family was created. Not every store has it.
     Piece,
+    /// Large entries of the others, by the flush that wrote them. Not every store has it.
+    Blob,
 }
 
 impl Family {
-    pub const ALL: [Family; 4] = [Family::Row, Family::Element, Family::Time, Family::Piece];
+    pub const ALL: [Family; 5] = [Family::Row, Family::Element, Family::Time, Family::Piece, Family::Blob];
+    /// Those that a store gets when it needs them.
+    pub(super) const OPTIONAL: [Family; 2] = [Family::Piece, Family::Blob];
     /// Those whose keys begin with a generation, rows first.
     pub const OF_SLOTS: [Family; 3] = [Family::Row, Family::Element, Family::Piece];
     pub const OF_ELEMENTS: [Family; 2] = [Family::Element, Family::Piece];
@@ -65,6 +69,7 @@ impl Family {
             Family::Element => "element",
             Family::Time => "time",
             Family::Piece => "piece",
+            Family::Blob => "blob",
         }
     }
 }

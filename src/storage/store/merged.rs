@@ -1,27 +1,70 @@
-//! An iterator over one column family, or over two as if they were one.
+//! An iterator over the entries of one column family, or of that and the family of pieces as if they were one.
 
-use rocksdb::DBRawIterator;
+use super::StoreError;
+use super::families::Database;
+use super::key::Family;
+use super::lookup::{Cached, Entry, resolve};
+use super::stored::is_plain;
+use rocksdb::{DBRawIterator, ReadOptions};
 
 pub(super) struct Merged<'d> {
+    family: Family,
     older: DBRawIterator<'d>,
     /// Its entries hide those of `older` with the same key.
     newer: Option<DBRawIterator<'d>>,
     backward: bool,
+    /// The current entry, if that is not stored plainly.
+    loaded: Option<Entry<'d>>,
+    db: &'d Database,
+    read: ReadOptions,
 }
 
 impl<'d> Merged<'d> {
-    /// The iterators must be at their first entries.
-    pub fn new(older: DBRawIterator<'d>, newer: Option<DBRawIterator<'d>>, backward: bool) -> Merged<'d> {
+    /// The iterators must be at their first entries. `read` is for the blobs.
+    pub fn new(
+        (db, read): (&'d Database, ReadOptions),
+        (family, older): (Family, DBRawIterator<'d>),
+        newer: Option<DBRawIterator<'d>>,
+        backward: bool,
+    ) -> Merged<'d> {
         assert!(!backward || newer.is_none(), "two families are only read forwards");
-        Merged { older, newer, backward }
+        Merged { family, older, newer, backward, loaded: None, db, read }
     }
 
-    /// The current key and value. They count only if `status` is fine.
-    pub fn item(&self) -> Option<(&[u8], &[u8])> {
+    #[inline]
+    fn stored(&self) -> Option<(Family, (&[u8], &[u8]))> {
         match (self.older.item(), self.newer.as_ref().and_then(DBRawIterator::item)) {
-            (Some(older), Some(newer)) if older.0 < newer.0 => Some(older),
-            (older, newer) => newer.or(older),
+            (Some(older), newer) if newer.is_none_or(|newer| older.0 < newer.0) => Some((self.family, older)),
+            (_, newer) => newer.map(|newer| (Family::Piece, newer)),
         }
+    }
+
+    /// It counts only if `status` is fine.
+    #[inline]
+    pub fn key(&self) -> Option<&[u8]> {
+        let newer = self.newer.as_ref().and_then(DBRawIterator::key);
+        self.older.key().into_iter().chain(newer).min()
+    }
+
+    /// Reads the entry of the current key.
+    #[inline]
+    pub fn load(&mut self) -> Result<Cached<()>, StoreError> {
+        let Some((family, (key, stored))) = self.stored() else { return Ok(Cached::Absent) };
+        self.loaded = match is_plain(stored) {
+            true => None,
+            false => match resolve(self.db, &self.read, (family, key), stored, &mut |_| {})? {
+                Cached::Found(entry) => Some(entry),
+                Cached::Absent => return Ok(Cached::Absent),
+                Cached::Miss => return Ok(Cached::Miss),
+            },
+        };
+        Ok(Cached::Found(()))
+    }
+
+    /// The current key and its entry, which `load` must have found.
+    #[inline]
+    pub fn item(&self) -> Option<(&[u8], &[u8])> {
+        self.stored().map(|(_, (key, stored))| (key, self.loaded.as_deref().unwrap_or(stored)))
     }
 
     pub fn advance(&mut self) {

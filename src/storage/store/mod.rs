@@ -4,6 +4,7 @@
 //! Each shard has one `Store`, owned by one core. Pool threads read it through a `Reader`. The store knows
 //! nothing of executors, the log or slot placement. FORMAT.md describes the bytes on disk.
 
+mod blobs;
 mod block;
 mod block_cache;
 mod cold_read;
@@ -51,6 +52,7 @@ mod slots;
 mod sst;
 mod sst_file;
 mod stale_expiries;
+mod stored;
 mod survey;
 mod system_rows;
 #[doc(hidden)]

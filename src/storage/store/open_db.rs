@@ -1,6 +1,7 @@
 //! The open RocksDB of one shard, which a `Store` shares with its readers and jobs, and `Pin`, which keeps it
 //! open.
 
+use super::blobs::Blobs;
 use super::block_cache::{BlockCache, FileContents};
 use super::compaction_filter::FilterState;
 use super::damage::lost::Lost;
@@ -27,6 +28,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Subdirectory of the store in which new files are built.
 const COPIES: &str = "copies";
+/// About what a reference takes in a block, with its key.
+const REFERENCE_BYTES: usize = 64;
 const PROPERTY: &str = "reading a property";
 
 /// The database handle, and what must happen before it closes.
@@ -39,6 +42,7 @@ pub(super) struct OpenDb {
     pub builds_name_tables: bool,
     pub large_indexes: LargeIndexes,
     pub piece_family: PieceFamily,
+    pub blobs: Blobs,
     pub blocks: Arc<BlockCache>,
     /// What the block cache was last told of this store's files, and their size on disk at that time.
     told: Mutex<(FileContents, u64)>,
@@ -108,7 +112,9 @@ impl OpenDb {
         let db = Arc::new(Database::new(db, lost));
         filter_state.open(&db);
         let usual_sizes = LevelSizes::of(options.memtable_target_bytes);
+        let of_blobs = options::family_options(Family::Blob, options, shared, &filter_state);
         Ok(OpenDb {
+            blobs: Blobs::new(&db, of_blobs, options.memtable_target_bytes)?,
             db,
             piece_family: PieceFamily::new(options, shared, &filter_state),
             filter_state,
@@ -181,6 +187,8 @@ impl OpenDb {
             let sizes = Sizes::of(&self.db, family)?;
             self.large_indexes.adapt(&self.db, family, &sizes);
             all.index_bytes += sizes.index_bytes + sizes.filter_bytes;
+            // A read of a blob must find its reference in memory, or it takes two reads from the disk.
+            all.index_bytes += if family == Family::Blob { sizes.entries * REFERENCE_BYTES } else { 0 };
             all.data_bytes += sizes.data_bytes;
             all.files += count_files(&self.db, family)?;
         }

@@ -5,14 +5,12 @@
 //! flushed or none. It lacks its base only if that was garbage, or damage has taken it. A merge must not fail even then,
 //! because that would stop all compactions. It gives a *void* entry instead, which every reader takes for a tombstone.
 
-use super::row::STRING_PIECE_BYTES;
+use super::stored::{Reference, Stored, is_plain, is_void};
 use super::{patch, varint};
 use haypile_base::limits::patches::FLUSHED_PATCH_MIN_BYTES;
 use rocksdb::{DBRawIterator, Options};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Too long for a piece, and no row or other element begins with such bytes.
-static VOID: [u8; STRING_PIECE_BYTES + 1] = [u8::MAX; STRING_PIECE_BYTES + 1];
 /// An operand may cost each later read another block, so it must be this many times shorter than its value.
 const SAVING_MIN: usize = 4;
 
@@ -25,11 +23,6 @@ pub(super) fn note_stored() {
 
 pub(super) fn has_stored() -> bool {
     HAS_STORED.load(Relaxed)
-}
-
-#[inline]
-pub(super) fn is_void(entry: &[u8]) -> bool {
-    entry == VOID
 }
 
 pub(super) fn key_behind_voids<'i>(iter: &'i mut DBRawIterator<'_>) -> Option<&'i [u8]> {
@@ -92,13 +85,26 @@ fn join_all<'o>(operands: impl IntoIterator<Item = &'o [u8]>) -> Vec<u8> {
     operands.into_iter().fold(Vec::new(), next)
 }
 
+/// A reference keeps the operands, since applying them would rewrite its blob.
+fn merge<'o>(older: Option<&'o [u8]>, operands: impl IntoIterator<Item = &'o [u8]>) -> Vec<u8> {
+    match older.map_or(Stored::Void, Stored::decode) {
+        Stored::Entry(older) => match apply(older, &join_all(operands)) {
+            Some(entry) if is_plain(&entry) => entry,
+            entry => entry.as_deref().map_or(Stored::Void, Stored::Entry).encode().into_owned(),
+        },
+        Stored::Reference(Reference { flush, operand }) => {
+            let operand = &join_all([operand].into_iter().chain(operands));
+            Stored::Reference(Reference { flush, operand }).encode().into_owned()
+        }
+        Stored::Void => Stored::Void.encode().into_owned(),
+    }
+}
+
 /// Every RocksDB that reads the files of a store needs this.
 pub(super) fn set_merge_operator(options: &mut Options) {
     options.set_merge_operator(
         c"haypile.patches",
-        |_, older, operands| {
-            Some(older.and_then(|older| apply(older, &join_all(operands))).unwrap_or_else(|| VOID.to_vec()))
-        },
+        |_, older, operands| Some(merge(older, operands)),
         |_, _, operands| Some(join_all(operands)),
     );
 }

@@ -84,7 +84,7 @@ pub(super) const ENTRIES_NEAR: usize = 16 << 10;
 fn garbage_age_max_s(family: Family) -> u64 {
     const DAY_S: u64 = 24 * 3600;
     match family {
-        Family::Row => 0,
+        Family::Row | Family::Blob => 0,
         Family::Element | Family::Piece => 7 * DAY_S,
         Family::Time => DAY_S,
     }
@@ -147,8 +147,9 @@ pub(super) fn families(
     };
     // If they cannot be listed, there is no store yet, or opening it reports the same error.
     let stored = DB::list_cf(&Options::default(), dir).unwrap_or_default();
-    let is_opened =
-        |family: &Family| *family != Family::Piece || stored.iter().any(|name| name == family.name());
+    let is_opened = |family: &Family| {
+        !Family::OPTIONAL.contains(family) || stored.iter().any(|name| name == family.name())
+    };
     Family::ALL.into_iter().filter(is_opened).map(described).collect()
 }
 
@@ -250,11 +251,14 @@ fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     table.set_pin_top_level_index_and_filter(true);
     table.set_index_type(BlockBasedIndexType::BinarySearch);
     table.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
-    if family != Family::Time {
+    // No blob is looked up unless it is there.
+    if ![Family::Time, Family::Blob].contains(&family) {
         // Until `large_indexes.rs` says otherwise. Files with either kind can be read.
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         table.set_whole_key_filtering(true);
         table.set_optimize_filters_for_memory(true);
+    }
+    if family != Family::Time {
         table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
         table.set_data_block_hash_ratio(0.75);
     }

@@ -1,8 +1,9 @@
 //! Reads that may wait for the disk, and so run on other threads. They see the files, optionally overlaid
 //! with memtables.
 
+use super::blobs::bytes_of_generations;
 use super::damage::lost::Lost;
-use super::key::{Family, Generation, prefix, row_key};
+use super::key::{Family, Generation, Key, prefix, row_key};
 use super::memtable::Memtables;
 use super::open_db::{OpenDb, Pin};
 use super::pins::Keeps;
@@ -10,6 +11,7 @@ use super::scan::View;
 use bytes::Bytes;
 use haypile_base::invariant;
 use rocksdb::{Range, ReadTier};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// The readers created between two flushes. However late they start to read, they see the files without later
@@ -83,18 +85,23 @@ impl Reader {
         // Slots that were filled one after the other lie side by side.
         let runs = of.chunk_by(|one, other| one.next() == *other);
         let ends = runs.filter_map(|run| Some((prefix(*run.first()?), prefix(run.last()?.next()))));
-        let ends: Vec<_> = ends.collect();
-        let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
-        let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
-        self.open.db.existing(Family::OF_SLOTS).flat_map(bytes).sum()
+        self.bytes_between(&ends.collect::<Vec<_>>()).into_iter().sum()
     }
 
     /// As `file_bytes`, for each generation separately.
     pub fn bytes_of_each(&self, of: impl Iterator<Item = Generation>) -> Vec<u64> {
-        let ends: Vec<_> = of.map(|of| (prefix(of), prefix(of.next()))).collect();
+        self.bytes_between(&of.map(|of| (prefix(of), prefix(of.next()))).collect::<Vec<_>>())
+    }
+
+    fn bytes_between(&self, ends: &[(Key, Key)]) -> Vec<u64> {
         let ranges: Vec<Range<'_>> = ends.iter().map(|(from, to)| Range::new(from, to)).collect();
         let bytes = |family| self.open.db.get_approximate_sizes_cf(self.open.family(family), &ranges);
-        let families: Vec<_> = self.open.db.existing(Family::OF_SLOTS).map(bytes).collect();
+        let mut families: Vec<_> = self.open.db.existing(Family::OF_SLOTS).map(bytes).collect();
+        // Under a bound on the disk, an estimate that is too high would have keys evicted. Blobs count there once they
+        // are back in place.
+        if self.open.blobs.are_allowed.load(Relaxed) {
+            families.push(bytes_of_generations(&self.open.db, ends));
+        }
         (0..ranges.len()).map(|at| families.iter().map(|bytes| bytes[at]).sum()).collect()
     }
 

@@ -12,10 +12,10 @@ use super::key::{
     ElementKey, ElementRange, Family, Generation, Key, NAME_MAX_BYTES, element_key, prefix, row_key,
     split_element_key, split_row_key, time_key,
 };
-use super::lookup::{Cached, get_element, get_row};
+use super::lookup::{Cached, entry_of, get_element, get_row};
 use super::memtable::{Element, Memtable};
 use super::merged::Merged;
-use super::operand::{is_void, key_behind_voids};
+use super::operand::key_behind_voids;
 use super::row::{Row, RowHead, Version};
 use super::transaction_records::{self, is_record};
 use super::tx::Visit;
@@ -26,8 +26,8 @@ use haypile_base::util::yielding;
 use haypile_base::value::copied;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use std::ops::Bound::{self, Unbounded};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 /// After so many scans of elements, even a view that spares the block cache puts the first bytes of each scan there.
 const UNCACHED_SCANS: u64 = 8;
@@ -50,6 +50,8 @@ pub struct View<'d> {
     snapshot: Option<&'d Snapshot<'d>>,
     fill_cache: bool,
     point: ReadOptions,
+    /// For the blobs that scans of elements meet.
+    of_blobs: OnceLock<ReadOptions>,
     /// Newest first.
     memtables: &'d [Arc<Memtable>],
     /// How many ranges of elements it has read in the files.
@@ -70,6 +72,7 @@ impl<'d> View<'d> {
             snapshot,
             fill_cache,
             point: ReadOptions::default(),
+            of_blobs: OnceLock::new(),
             memtables: &[],
             scans: AtomicU64::new(0),
             lost: db.lost.get(),
@@ -163,11 +166,20 @@ impl<'d> View<'d> {
         let mut read = self.options();
         read.fill_cache(self.fill_cache || is_repeated);
         let mut iter = self.open_with(read, Family::Element, from, to, backward);
-        while let Some((key, value)) = iter.item() {
-            if !is_void(value) && !visit(&key[range.head_bytes..], value)? {
-                return Ok(Step::Item(()));
+        while let Some((key, stored)) = iter.item() {
+            match entry_of(
+                self.db,
+                self.of_blobs.get_or_init(|| self.options()),
+                (Family::Element, key),
+                stored,
+            )? {
+                Cached::Found(value) if !visit(&key[range.head_bytes..], &value)? => {
+                    return Ok(Step::Item(()));
+                }
+                Cached::Miss => return Ok(Step::Miss),
+                Cached::Found(_) | Cached::Absent => {}
             }
-            cached_bytes = cached_bytes.map(|bytes| bytes + key.len() + value.len());
+            cached_bytes = cached_bytes.map(|bytes| bytes + key.len() + stored.len());
             match (cached_bytes.take_if(|bytes| *bytes > SCAN_CACHED_MAX_BYTES), backward) {
                 (None, true) => iter.prev(),
                 (None, false) => iter.next(),
@@ -454,12 +466,13 @@ impl<'d> View<'d> {
             Family::Element | Family::Piece => &Family::OF_ELEMENTS,
             // Keys are only removed later for what it lacks.
             Family::Time => &[],
+            Family::Blob => unreachable!("blobs are read through their references"),
         };
         let clipped = self.lost.clip(families, (from, end), backward);
         let (from, end) = clipped.unwrap_or((from, end));
         let open = |family| self.open(family, from, end, backward);
         let pieces = (family == Family::Element && self.db.has(Family::Piece)).then(|| open(Family::Piece));
-        let iter = Merged::new(open(family), pieces, backward);
+        let iter = Merged::new((self.db, self.options()), (family, open(family)), pieces, backward);
         Scan { iter, backward, fresh: true, own: None, is_clipped: clipped.is_some() }
     }
 }
@@ -540,6 +553,16 @@ impl OwnEntries<'_> {
         first.map(|(at, _)| at)
     }
 
+    /// As `first`, unless this key of the files comes earlier. Also returns how the two compare in the order of the scan.
+    fn first_up_to(&self, key: Option<&[u8]>) -> Option<(usize, std::cmp::Ordering)> {
+        let at = self.first()?;
+        let order = key.map_or(std::cmp::Ordering::Less, |key| {
+            let (next, _) = self.memtables[at].0.as_ref().expect("it is the first");
+            if self.backward { key.cmp(next) } else { next[..].cmp(key) }
+        });
+        order.is_le().then_some((at, order))
+    }
+
     /// Makes the next entry the current one.
     fn take(&mut self, at: usize) {
         let (next, rest) = &mut self.memtables[at];
@@ -590,26 +613,25 @@ impl<'d> Scan<'d> {
                 Err(error) if error.kind() == ErrorKind::Incomplete => return Ok(Step::Miss),
                 Err(error) => return Err(StoreError::of("scanning")(error)),
             }
-            let (key, value) = self.iter.item().unzip();
+            let key = self.iter.key();
             if self.is_clipped && key.is_none() {
                 return Err(StoreError::Lost);
             }
-            if key.is_some_and(&is_hidden) || value.is_some_and(is_void) {
+            if key.is_some_and(&is_hidden) {
                 continue;
             }
-            let Some(own) = &mut self.own else { break };
-            let Some(at) = own.first() else { break };
-            let order = key.map_or(std::cmp::Ordering::Less, |key| {
-                let (next, _) = own.memtables[at].0.as_ref().expect("it is the first");
-                let order = next[..].cmp(key);
-                if self.backward { order.reverse() } else { order }
-            });
-            match order {
-                std::cmp::Ordering::Greater => break,
-                // What the files have under this key is older.
-                std::cmp::Ordering::Equal => {}
-                std::cmp::Ordering::Less => self.fresh = true,
-            }
+            let Some((own, (at, order))) = self.own.as_mut().and_then(|own| {
+                let first = own.first_up_to(key)?;
+                Some((own, first))
+            }) else {
+                match self.iter.load()? {
+                    Cached::Absent if self.iter.key().is_some() => continue,
+                    Cached::Miss => return Ok(Step::Miss),
+                    Cached::Found(()) | Cached::Absent => break,
+                }
+            };
+            // Otherwise the files have an older entry under this key.
+            self.fresh = order.is_lt();
             own.take(at);
             if own.current.1.is_some() && !is_hidden(&own.current.0) {
                 let (key, value) = &self.own.as_ref().expect("seen above").current;

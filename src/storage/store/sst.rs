@@ -4,6 +4,7 @@ use super::StoreError;
 use super::key::{Family, Key};
 use super::options::{DELETIONS_NEAR, ENTRIES_NEAR, block_bytes};
 use super::sst_file::{SstFile, takes_direct_writes};
+use super::stored::{Reference, Stored};
 use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_base::util::yielding;
 use rocksdb::Options;
@@ -86,7 +87,7 @@ pub(super) struct SstWriter<'a> {
     file: Option<SstFile<'a>>,
     path: PathBuf,
     made: &'a mut Option<PathBuf>,
-    family: Family,
+    pub family: Family,
     /// Bytes since the last key of `blocks`.
     since: usize,
     /// A key in about each block.
@@ -119,7 +120,15 @@ struct Near {
 }
 
 impl<'a> SstWriter<'a> {
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    pub fn put(&mut self, key: &[u8], entry: &[u8]) -> Result<(), String> {
+        self.put_bytes(key, &Stored::Entry(entry).encode())
+    }
+
+    pub fn put_reference(&mut self, key: &[u8], flush: u64) -> Result<(), String> {
+        self.put_bytes(key, &Stored::Reference(Reference { flush, operand: &[] }).encode())
+    }
+
+    pub fn put_bytes(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         self.note(key, false);
         if self.since >= block_bytes(self.family) {
             self.since = 0;

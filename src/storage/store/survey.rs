@@ -4,15 +4,16 @@
 //! no record of what was deleted, holds for every type and after a restart, and costs the same for any amount of data.
 
 use super::StoreError;
+use super::blobs::{self, BlobKey};
 use super::erase::compact_with;
 use super::files::Files;
 use super::key::{ElementKey, Family, Generation, Key, row_key, split_element_key, split_row_key};
-use super::lookup::{is_past, reading};
+use super::lookup::{flush_of_blob, is_past, uncached};
 use super::memtable::KeyName;
-use super::operand::is_void;
+use super::stored::{Stored, is_void};
 use haypile_base::util::yielding;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-use rocksdb::{BottommostLevelCompaction, ErrorKind, Range, ReadTier};
+use rocksdb::{BottommostLevelCompaction, ErrorKind, Range};
 
 /// Above every key, since the last generation is never used.
 const END: [u8; 5] = [u8::MAX; 5];
@@ -58,15 +59,30 @@ impl Survey {
         self.probes.iter().map(|(_, probed)| probed)
     }
 
-    /// The parts that have garbage or border on it.
+    /// Internal: whether only a survey finds its garbage, because RocksDB never compacts it.
+    #[doc(hidden)]
+    pub fn is_of_blobs(&self) -> bool {
+        self.family == Family::Blob
+    }
+
+    /// The parts that have garbage or border on it. Old blobs are mostly garbage while new ones are not, so of these it
+    /// returns only the parts that are half garbage, or have at least their share of it.
     pub fn parts(&self, is_garbage: impl Fn(&Probed) -> bool) -> Vec<SurveyedPart> {
         let (probes, family) = (&self.probes, self.family);
         let each = probes.len().div_ceil((self.file_bytes / PART_MIN_BYTES).clamp(1, PARTS_MAX) as usize);
+        let share = |of: &[(Vec<u8>, Probed)]| {
+            of.iter().filter(|(_, probed)| is_garbage(probed)).count() as f64 / of.len() as f64
+        };
+        let least_share = share(probes).clamp(f64::MIN_POSITIVE, 0.5);
         let part = |first: usize| {
             let near = &probes[first.saturating_sub(1)..probes.len().min(first + each + 1)];
             let from = if first == 0 { Vec::new() } else { probes[first].0.clone() };
             let to = probes.get(first + each).map_or(END.to_vec(), |(key, _)| key.clone());
-            near.iter().any(|(_, probed)| is_garbage(probed)).then_some(SurveyedPart { family, from, to })
+            let is_worth = match family {
+                Family::Blob => share(&probes[first..probes.len().min(first + each)]) >= least_share,
+                _ => share(near) > 0.0,
+            };
+            is_worth.then_some(SurveyedPart { family, from, to })
         };
         (0..probes.len()).step_by(each).filter_map(part).collect()
     }
@@ -76,10 +92,10 @@ impl Survey {
 pub struct Surveyor(pub Files);
 
 impl Surveyor {
-    /// Probes each family of rows or elements that has at least `min_bytes`. A probe takes a few milliseconds.
+    /// Probes each family of rows, elements or blobs that has at least `min_bytes`. A probe takes a few milliseconds.
     pub fn survey(&self, probes: u64, min_bytes: u64) -> Result<Vec<Survey>, StoreError> {
         let mut surveys = Vec::new();
-        for family in self.0.open.db.existing(Family::OF_SLOTS) {
+        for family in self.0.open.db.existing(Family::ALL).filter(|family| *family != Family::Time) {
             let file_bytes = self.bytes_between(family, &[], &END);
             if file_bytes >= min_bytes {
                 let probe = |number| {
@@ -97,7 +113,38 @@ impl Surveyor {
     }
 
     pub fn compact_part(&self, SurveyedPart { family, from, to }: &SurveyedPart) {
+        if *family == Family::Blob
+            && let Err(error) = self.delete_dead_blob_files(from, to)
+        {
+            tracing::warn!(%error, "files of dead blobs are left to a compaction");
+        }
         compact_with(&self.0.open, *family, Some((from, to)), BottommostLevelCompaction::ForceOptimized);
+    }
+
+    /// This works on a full disk too, where RocksDB may refuse any compaction (`full_disk.rs`).
+    fn delete_dead_blob_files(&self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+        const DOING: &str = "deleting files of dead blobs";
+        let open = &self.0.open;
+        let is_dead =
+            |key: &[u8]| BlobKey::decode(key).is_some_and(|blob| open.filter_state.is_blob_dead(&blob));
+        let ends = blobs::files(&open.db)?.into_iter().filter_map(|file| file.start_key.zip(file.end_key));
+        for (first, last) in ends.filter(|(first, last)| &first[..] <= to && from <= &last[..]) {
+            let mut read = uncached();
+            read.set_iterate_upper_bound([&last[..], &[0]].concat());
+            let mut all = open.db.raw_iterator_cf_opt(open.family(Family::Blob), read);
+            all.seek(&first);
+            while all.key().is_some_and(is_dead) {
+                yielding::step();
+                all.next();
+            }
+            all.status().map_err(StoreError::of(DOING))?;
+            if !all.valid() {
+                drop(all);
+                let deleted = open.db.delete_file_in_range_cf(open.family(Family::Blob), &first, &last);
+                deleted.map_err(StoreError::of(DOING))?;
+            }
+        }
+        Ok(())
     }
 
     fn bytes_between(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
@@ -129,13 +176,9 @@ impl Surveyor {
     /// Looks at the last entry up to `end`. A block ends with the entry that fills it, so that is its large one, if it has any.
     fn probe(&self, family: Family, end: &[u8]) -> Result<Probed, StoreError> {
         let db = &self.0.open.db;
-        let options = || {
-            let mut read = reading(ReadTier::All);
-            read.fill_cache(false);
-            read.set_max_skippable_internal_keys(SKIPPED_MAX);
-            read
-        };
-        let mut entries = db.raw_iterator_cf_opt(self.0.open.family(family), options());
+        let mut read = uncached();
+        read.set_max_skippable_internal_keys(SKIPPED_MAX);
+        let mut entries = db.raw_iterator_cf_opt(self.0.open.family(family), read);
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counters = PerfContext::default();
         counters.reset();
@@ -151,20 +194,36 @@ impl Surveyor {
         // It is not known which of a key's values has the probed byte, so each gets the same chance.
         let passed = counters.metric(PerfMetric::InternalKeySkippedCount);
         let values = passed.saturating_sub(counters.metric(PerfMetric::InternalMergeCount)).max(1);
-        let dead = if is_deleted { Probed::Garbage } else { Probed::Overwritten };
+        // References take too little space to start the compactions that would remove the values below them.
+        let is_reference = |stored| matches!(Stored::decode(stored), Stored::Reference(_));
+        let stays = is_deleted || entries.value().is_some_and(is_reference);
+        let dead = if stays { Probed::Garbage } else { Probed::Overwritten };
         let Some((key, value)) = entries.item().filter(|_| !is_deleted && fastrand::u64(..values) == 0)
         else {
             return Ok(if self.0.is_read_before(self.0.sequence()) { Probed::Pinned } else { dead });
         };
+        if family != Family::Blob {
+            return self.judge(family, key, value.len());
+        }
+        let blob = BlobKey::decode(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
+        let (family, key) = blob.entry();
+        if flush_of_blob(db, &uncached(), (family, &key))? == Some(blob.flush) {
+            return self.judge(family, &key, value.len());
+        }
+        Ok(if self.0.open.filter_state.is_blob_dead(&blob) { Probed::Garbage } else { Probed::Pinned })
+    }
+
+    /// For the newest entry of a key, which has so many bytes.
+    fn judge(&self, family: Family, key: &[u8], bytes: usize) -> Result<Probed, StoreError> {
         let damaged = || StoreError::damaged("a key", "too short", key);
         if family == Family::Row {
             let (generation, name) = split_row_key(key).ok_or_else(damaged)?;
-            return Ok(Probed::Row(generation, KeyName::from_slice(name), value.len()));
+            return Ok(Probed::Row(generation, KeyName::from_slice(name), bytes));
         }
         let (generation, name, version, _) = split_element_key(key).ok_or_else(damaged)?;
         let row = row_key(generation, name);
-        if !is_past(db, &options(), &row, version) {
-            return Ok(Probed::Element(ElementKey(Key::from_slice(key)), value.len()));
+        if !is_past(&self.0.open.db, &uncached(), &row, version) {
+            return Ok(Probed::Element(ElementKey(Key::from_slice(key)), bytes));
         }
         let is_free = self.0.open.filter_state.is_dead(&row, version, key);
         Ok(if is_free { Probed::Garbage } else { Probed::Pinned })

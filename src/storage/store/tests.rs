@@ -541,7 +541,7 @@ fn a_file_that_is_damaged_before_its_ingestion_is_written_again() {
     put_long(&mut filled, b"long", 1 << 16, 50);
     let sealed = frozen(std::mem::take(&mut filled.memtable), SystemRows::new(1, 1));
     let files = filled.store.flush_job(100, sealed).run().unwrap();
-    let rows = dir.path().join("copies/memtable-100-Whole.default");
+    let rows = dir.path().join("copies/memtable-100-0.default");
     std::fs::write(&rows, vec![0; rows.metadata().unwrap().len() as usize]).unwrap();
     let ingested = filled.store.ingest_job(files, Vec::new()).run().unwrap();
     assert!(matches!(ingested, Ingested::All { .. }));

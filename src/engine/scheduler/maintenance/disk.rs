@@ -101,6 +101,7 @@ impl DiskSpace {
         }
         flusher.limit_threshold(shard, budget.map(|budget| budget.flush_bytes));
         self.count_uses(shard, bound);
+        shard.data.store.allow_blobs(!bound.has_bounds());
         self.sizes.follow_bounds(shard, file_bytes, context);
         if context.disk.has_bounds() {
             self.flush_if_useful(shard, flusher, context);

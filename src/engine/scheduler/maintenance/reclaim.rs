@@ -17,6 +17,9 @@ use haypile_storage::store::{DeadElements, Probed, StoreError, Survey, SurveyedP
 /// freed. A shard that has logged little for `QUIET_MIN_MS` can afford to compact for less garbage. A short lull does
 /// not count: files always have some garbage, and would be rewritten in every lull.
 const GARBAGE_PARTS: u64 = 5;
+/// The same for blobs, which nothing else rewrites. Their garbage lies mostly in the older parts, so this rewrites about one
+/// byte for each byte freed. Once half of them are garbage, one compaction follows the other without a pause.
+const BLOB_GARBAGE_PARTS: u64 = 3;
 const QUIET_GARBAGE_PARTS: u64 = 16;
 const QUIET_MIN_MS: u64 = 120_000;
 const QUIET_LOG_MAX_BYTES: u64 = 1 << 20;
@@ -51,6 +54,8 @@ pub struct Reclaim {
     /// The last compaction was for much garbage. More may have arisen while it ran, so a quiet shard applies
     /// `QUIET_GARBAGE_PARTS` without waiting for `idle_from_ms`.
     has_rest: bool,
+    /// Half of the blobs were garbage when the last compaction began.
+    is_behind: bool,
     last: Finding,
 }
 
@@ -116,6 +121,9 @@ impl Reclaim {
             self.tries = 0;
             self.last = if self.last == Finding::Garbage { Finding::Garbage } else { Finding::Nothing };
         }
+        if context.disk.has_bounds() && self.tries < TRIES_MAX && shard.data.store.files().has_blobs() {
+            return self.inline_blobs(shard, context);
+        }
         // A busy node near its bound has no room for more compactions than those that keep it there.
         let (budget, file_bytes) = (context.disk.settings.budget, context.disk.data(None).file_bytes);
         let is_near_bound = budget.is_some_and(|budget| file_bytes > budget.data_bytes / 2);
@@ -129,6 +137,18 @@ impl Reclaim {
             large.retain(|dead| files.element_bytes(dead) > GARBAGE_MIN_STRING_BYTES);
             let families = Surveyor(files).survey(probes, GARBAGE_MIN_BYTES);
             MaintenanceEvent::Surveyed(families.map(|families| Surveyed { families, large }))
+        });
+    }
+
+    /// A bound on the disk must know the size of each table, and free the space of any key soon.
+    fn inline_blobs(&mut self, shard: &Shard, context: &mut Context) {
+        (self.stage, self.tries, self.is_behind) = (Stage::Compacting(Vec::new()), self.tries + 1, false);
+        let (files, id) = (shard.data.store.files(), shard.id);
+        context.jobs.maintenance(Background::Compaction, id, move || {
+            if let Err(error) = files.inline_blobs() {
+                tracing::error!(shard = id.0, %error, "putting large values back among the others failed");
+            }
+            MaintenanceEvent::PartCompacted
         });
     }
 
@@ -168,7 +188,8 @@ impl Reclaim {
         let any_has_one_in = |parts| families.iter().any(|family| has_one_in(parts, family));
         let is_thorough = is_quiet && (self.has_rest || monotonic_ms >= self.idle_from_ms);
         let is_worth = |family: &&Survey| {
-            has_one_in(if is_thorough { QUIET_GARBAGE_PARTS } else { GARBAGE_PARTS }, family)
+            let when_busy = if family.is_of_blobs() { BLOB_GARBAGE_PARTS } else { GARBAGE_PARTS };
+            has_one_in(if is_thorough { QUIET_GARBAGE_PARTS } else { when_busy }, family)
         };
         let parts: Vec<_> =
             families.iter().filter(is_worth).flat_map(|family| family.parts(is_garbage)).collect();
@@ -179,6 +200,8 @@ impl Reclaim {
             let needs_flush = all().any(|probed| is_deleted(&shard.data.hot, probed));
             self.stage = Stage::Waiting(parts, if needs_flush { flusher.request() } else { 0 });
             (self.tries, self.has_rest) = (self.tries + 1, any_has_one_in(GARBAGE_PARTS));
+            self.is_behind = !shard.lacks_flush_space()
+                && families.iter().any(|family| family.is_of_blobs() && has_one_in(2, family));
         } else if !is_thorough && any_has_one_in(QUIET_GARBAGE_PARTS) {
             // Not settled: surveys go on until the shard has been quiet long enough to compact for so little garbage.
         } else if is_unchanged && !all().any(|probed| *probed == Probed::Pinned) {
@@ -191,8 +214,8 @@ impl Reclaim {
             unreachable!("only one job runs at a time")
         };
         if parts.is_empty() {
-            self.next_ms =
-                monotonic_ms + REST_MIN_MS.max(COMPACTION_REST_FACTOR * (monotonic_ms - self.begun_ms));
+            let rest_ms = REST_MIN_MS.max(COMPACTION_REST_FACTOR * (monotonic_ms - self.begun_ms));
+            self.next_ms = monotonic_ms + if self.is_behind { 0 } else { rest_ms };
         } else {
             self.stage = Stage::Waiting(parts, 0);
         }

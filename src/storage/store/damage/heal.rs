@@ -6,13 +6,12 @@ use super::repair::Repairs;
 use crate::store::key::{
     ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_row_key, time_key,
 };
-use crate::store::lookup::slot_entries;
-use crate::store::operand::is_void;
+use crate::store::lookup::{Cached, entry_of, slot_entries, uncached};
 use crate::store::sst::discard;
 use crate::store::transaction_records::is_marker;
 use crate::store::{Entry, EntryParts, Reader, Row, StoreError, View};
 use bytes::Bytes;
-use rocksdb::{IngestExternalFileOptions, ReadOptions};
+use rocksdb::IngestExternalFileOptions;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -218,21 +217,24 @@ impl Repairs {
         let (next, found) = (Some(prefix(Generation::FIRST).to_vec()), BTreeMap::new());
         let mut pass =
             begun.filter(|pass| pass.ranges == ranges).unwrap_or(TimeIndexPass { ranges, next, found });
-        let (mut read, mut bytes) = (ReadOptions::default(), 0);
-        read.fill_cache(false);
-        let mut rows = self.open.db.raw_iterator_opt(read);
+        let (read, mut bytes) = (uncached(), 0);
+        let mut rows = self.open.db.raw_iterator_opt(uncached());
         pass.next.iter().for_each(|next| rows.seek(next));
         while let Some((key, value)) = rows.item().filter(|_| bytes < max_bytes) {
             let (generation, name) =
                 split_row_key(key).ok_or_else(|| StoreError::damaged("a key", "too short", key))?;
-            let row = (!is_void(value)).then(|| Row::decode(&Bytes::copy_from_slice(value))).transpose();
+            let entry = match entry_of(&self.open.db, &read, (Family::Row, key), value)? {
+                Cached::Found(entry) => Some(Bytes::copy_from_slice(&entry)),
+                Cached::Absent | Cached::Miss => None,
+            };
+            let row = entry.as_ref().map(Row::decode).transpose();
             let row = row.map_err(|why| StoreError::damaged("a row", why, key))?;
             let expiries = row.iter().flat_map(|row| row.expire_ms.into_iter().chain(row.field_expire_ms));
             let entries = expiries.map(|ms| time_key(ms, generation, name));
             pass.found.extend(
                 entries.filter(|key| pass.ranges.has(Family::Time, key)).map(|key| (key, Bytes::new())),
             );
-            bytes += key.len() + value.len() + ENTRY_BYTES;
+            bytes += key.len() + entry.map_or(0, |entry| entry.len()) + ENTRY_BYTES;
             pass.next = Some(behind(key));
             rows.next();
         }

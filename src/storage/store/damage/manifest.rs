@@ -149,6 +149,10 @@ impl Manifest {
         self.families.contains_key(&family).then_some(())
     }
 
+    pub fn has(&self, family: Family) -> bool {
+        self.families.values().any(|own| *own == family)
+    }
+
     pub fn family_of(&self, file: &ListedFile) -> Family {
         self.families[&file.family]
     }

@@ -8,10 +8,13 @@ use super::system_copy::SystemCopy;
 use super::table::{DATA_BLOCK_MAX_BYTES, FileError, Table, verify_file};
 use super::table_writer::TableWriter;
 use super::{directories, suspects};
+use crate::store::blobs::{BlobKey, referring_keys};
 use crate::store::block::{DELETION, MERGE, VALUE};
 use crate::store::key::{Family, Generation, prefix};
 use crate::store::large_indexes::BLOOM_BITS_PER_KEY;
+use crate::store::lookup::uncached;
 use crate::store::operand::set_merge_operator;
+use crate::store::stored;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{if_there, sync_dir};
 use rocksdb::{BlockBasedOptions, DB, InfoLogger, LogLevel, Options};
@@ -149,7 +152,7 @@ fn keep(home: &Path, dir: &Path, number: u64, names: &[Vec<u8>]) -> io::Result<(
 }
 
 enum Stopped {
-    /// This file below is damaged in the same range, and must be replaced first.
+    /// This file, which is below or has the references, is damaged in the same range, and must be replaced first.
     Below(u64),
     Failed(io::Error),
 }
@@ -206,13 +209,13 @@ impl Rewrite<'_> {
         let block = blocks::unpack(stored, DATA_BLOCK_MAX_BYTES).unwrap_or_default();
         for (key, _) in blocks::entries(&block).unwrap_or_default() {
             if let Some((key, _, VALUE | MERGE)) = split_key(&key) {
-                self.note_name(key);
+                self.note_name(self.manifest.family_of(self.file), key);
             }
         }
     }
 
-    fn note_name(&mut self, key: &[u8]) {
-        if self.manifest.family_of(self.file) == Family::Row && self.names.len() < NAMES_MAX {
+    fn note_name(&mut self, family: Family, key: &[u8]) {
+        if family == Family::Row && self.names.len() < NAMES_MAX {
             self.names.push(key.to_vec());
         }
     }
@@ -225,7 +228,11 @@ impl Rewrite<'_> {
             self.lost.extend(range.within(&[], &range.to));
             return Ok(());
         }
-        let (db, first) = (self.open_damaged()?, prefix(Generation::FIRST));
+        if range.family == Family::Blob {
+            let mut families = Family::OF_SLOTS.into_iter().filter(|family| self.manifest.has(*family));
+            return families.try_for_each(|family| self.lose_references(family, &range));
+        }
+        let (db, first) = (self.open_damaged(range.family)?, prefix(Generation::FIRST));
         let family = db.cf_handle(range.family.name()).expect("it was opened");
         // Otherwise a newer file has the key, or the filter of the damaged one says that this has not.
         let is_unreadable = |key: &[u8]| db.get_pinned_cf(family, key).is_err();
@@ -238,12 +245,35 @@ impl Rewrite<'_> {
             }
         }
         for (key, (sequence, value)) in entries {
-            self.note_name(&key);
+            self.note_name(range.family, &key);
             let kind = if value.is_some() { VALUE } else { DELETION };
             self.writer.add(&key, sequence, kind, &value.unwrap_or_default())?;
         }
         self.lost.extend(range.within(&first, &range.to));
         Ok(())
+    }
+
+    /// The keys of a family that refer to lost blobs are lost. Their references stay, and count as tombstones.
+    fn lose_references(&mut self, family: Family, blobs: &LostRange) -> Result<(), Stopped> {
+        let (db, mut read) = (self.open_damaged(family)?, uncached());
+        if let Some((from, to)) = referring_keys(family, &blobs.from, &blobs.to) {
+            read.set_iterate_range(from.to_vec()..to.to_vec());
+        }
+        let mut entries = db.raw_iterator_cf_opt(db.cf_handle(family.name()).expect("it was opened"), read);
+        entries.seek_to_first();
+        while let Some((key, bytes)) = entries.item() {
+            if let stored::Stored::Reference(reference) = stored::Stored::decode(bytes)
+                && blobs.has(&BlobKey::encode(reference.flush, family, key))
+            {
+                self.note_name(family, key);
+                self.lost.push(LostRange { family, from: key.to_vec(), to: behind(key) });
+            }
+            entries.next();
+        }
+        entries.status().map_err(|error| match suspects::named_by(error.as_ref()) {
+            Some((_, number)) if self.manifest.files.contains_key(&number) => Stopped::Below(number),
+            _ => io::Error::other(error).into(),
+        })
     }
 
     /// Hides the values in the files below, which the unreadable entries may have replaced.
@@ -281,7 +311,7 @@ impl Rewrite<'_> {
     }
 
     /// Opens the store for reading. With a limit on open files, one that does not open fails only its own lookups.
-    fn open_damaged(&self) -> io::Result<DB> {
+    fn open_damaged(&self, family: Family) -> io::Result<DB> {
         const OPEN_FILES_MAX: i32 = 64;
         let (mut options, mut table) = (Options::default(), BlockBasedOptions::default());
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
@@ -292,7 +322,7 @@ impl Rewrite<'_> {
         options.set_paranoid_checks(false);
         options.set_skip_stats_update_on_db_open(true);
         options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
-        let families = [(self.manifest.family_of(self.file).name(), options.clone())];
+        let families = [(family.name(), options.clone())];
         DB::open_cf_with_opts_for_read_only(&options, self.dir, families, false).map_err(io::Error::other)
     }
 }

@@ -13,7 +13,7 @@ const SUSPECTS_MAX: usize = 1024;
 static SUSPECTS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
 
 /// The file that an error of RocksDB calls damaged or unreadable.
-fn named_by(error: &str) -> Option<(&str, u64)> {
+pub(super) fn named_by(error: &str) -> Option<(&str, u64)> {
     let is_bad_sector = error.contains("While pread") && error.contains("Input/output error");
     let (path, _) = error.rsplit_once(".sst").filter(|_| is_bad_sector || error.contains("Corruption"))?;
     let (dir, number) = path.rsplit_once('/')?;
