@@ -32,7 +32,7 @@ use haypile_storage::binlog::Lsn;
 use ingest::Ingest;
 use log_jobs::LogJobs;
 use pacer::Pacer;
-use reclaim::Reclaim;
+use reclaim::{Reclaim, Scope};
 use recount::Recount;
 use space::Space;
 use write_rate::{Backlog, WriteRate};
@@ -117,8 +117,9 @@ impl Maintenance {
             self.space.erase(shard, !self.sealing.is_idle(), context);
             if !compacts && !shard.is_relocating {
                 space::give_back(shard, self.sealing.persisted(), context);
-                if !shard.data.garbage.is_running() && !self.space.has_unused(shard) {
-                    self.reclaim.advance(shard, &self.sealing, context);
+                if !shard.data.garbage.is_running() && !self.space.is_erasing() {
+                    let scope = if self.space.has_unused(shard) { Scope::Blobs } else { Scope::All };
+                    self.reclaim.advance(shard, scope, &self.sealing, context);
                 }
             }
         }

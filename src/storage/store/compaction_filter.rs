@@ -132,7 +132,7 @@ impl FilterState {
         })
     }
 
-    /// Whether neither the files nor a pinned snapshot refer to a blob, or it is that of a dead element.
+    /// Whether neither the files nor a pinned snapshot refer to a blob, or it is of a dead element or an erased generation.
     pub fn is_blob_dead(&self, blob: &BlobKey<'_>) -> bool {
         let (family, key) = blob.entry();
         let owner = match family {
@@ -145,6 +145,9 @@ impl FilterState {
         else {
             return false;
         };
+        if self.erased().contains(&generation) {
+            return true;
+        }
         let is_unused = |db: &Database, pin: Option<&Arc<PinEntry>>| {
             let mut read = ReadOptions::default();
             pin.into_iter().for_each(|pin| read.set_snapshot(pin.snapshot()));

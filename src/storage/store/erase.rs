@@ -4,6 +4,7 @@
 
 use super::StoreError;
 use super::blobs::ranges_of_elements;
+use super::dead_blobs::{self, ALL_FLUSHES};
 use super::key::{Family, Generation, Key, element_key, last_key, prefix, row_key};
 use super::lookup::slot_entries;
 use super::open_db::OpenDb;
@@ -85,6 +86,9 @@ impl EraseJob {
                     .map_err(StoreError::of("deleting files"))?;
             }
         }
+        // Otherwise one damaged blob would keep all else from being erased.
+        dead_blobs::delete_files(&self.open, ALL_FLUSHES)
+            .or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
         let left = self.left()?;
         for (first, last) in &ranges {
             if left.iter().any(|generation| (first..=last).contains(&generation)) {

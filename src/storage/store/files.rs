@@ -3,6 +3,7 @@
 
 use super::StoreError;
 use super::blobs::{quarters, ranges_of_elements};
+use super::dead_blobs::{self, ALL_FLUSHES};
 use super::erase::{DeadElements, compact, compact_with};
 use super::key::{Family, Generation, element_key, last_key, prefix};
 use super::open_db::OpenDb;
@@ -155,13 +156,17 @@ impl Files {
     /// that a snapshot needs or a merge operand covers are left for the next call.
     #[doc(hidden)]
     pub fn inline_blobs(&self) -> Result<(), StoreError> {
-        let open = &self.open;
-        for flush in quarters(&open.db)?.into_iter().take_while(|_| !open.blobs.are_allowed.load(Relaxed)) {
-            open.filter_state.inlines_up_to.store(flush, Relaxed);
-            open.db.existing(Family::OF_SLOTS).for_each(|family| compact(open, family, None));
-            compact(open, Family::Blob, Some((&[0], &(flush + 1).to_be_bytes())));
+        let (open, mut first) = (&self.open, 0);
+        dead_blobs::delete_files(open, ALL_FLUSHES)?;
+        for last in quarters(&open.db)?.into_iter().take_while(|_| !open.blobs.are_allowed.load(Relaxed)) {
+            if dead_blobs::are_referred_to(open, first..=last)? {
+                open.filter_state.inlines_up_to.store(last, Relaxed);
+                open.db.existing(Family::OF_SLOTS).for_each(|family| compact(open, family, None));
+                open.filter_state.inlines_up_to.store(0, Relaxed);
+                dead_blobs::delete_files(open, first..=last)?;
+            }
+            first = last + 1;
         }
-        open.filter_state.inlines_up_to.store(0, Relaxed);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ mod compaction_filter;
 mod copy;
 mod damage;
 mod db;
+mod dead_blobs;
 mod digest;
 pub mod effects;
 mod erase;

@@ -4,7 +4,8 @@
 //! no record of what was deleted, holds for every type and after a restart, and costs the same for any amount of data.
 
 use super::StoreError;
-use super::blobs::{self, BlobKey};
+use super::blobs::BlobKey;
+use super::dead_blobs;
 use super::erase::compact_with;
 use super::files::Files;
 use super::key::{ElementKey, Family, Generation, Key, row_key, split_element_key, split_row_key};
@@ -113,38 +114,16 @@ impl Surveyor {
     }
 
     pub fn compact_part(&self, SurveyedPart { family, from, to }: &SurveyedPart) {
+        let flush = |key: &[u8]| key.first_chunk().copied().map(u64::from_be_bytes);
         if *family == Family::Blob
-            && let Err(error) = self.delete_dead_blob_files(from, to)
+            && let Err(error) = dead_blobs::delete_files(
+                &self.0.open,
+                flush(from).unwrap_or(0)..=flush(to).unwrap_or(u64::MAX),
+            )
         {
             tracing::warn!(%error, "files of dead blobs are left to a compaction");
         }
         compact_with(&self.0.open, *family, Some((from, to)), BottommostLevelCompaction::ForceOptimized);
-    }
-
-    /// This works on a full disk too, where RocksDB may refuse any compaction (`full_disk.rs`).
-    fn delete_dead_blob_files(&self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
-        const DOING: &str = "deleting files of dead blobs";
-        let open = &self.0.open;
-        let is_dead =
-            |key: &[u8]| BlobKey::decode(key).is_some_and(|blob| open.filter_state.is_blob_dead(&blob));
-        let ends = blobs::files(&open.db)?.into_iter().filter_map(|file| file.start_key.zip(file.end_key));
-        for (first, last) in ends.filter(|(first, last)| &first[..] <= to && from <= &last[..]) {
-            let mut read = uncached();
-            read.set_iterate_upper_bound([&last[..], &[0]].concat());
-            let mut all = open.db.raw_iterator_cf_opt(open.family(Family::Blob), read);
-            all.seek(&first);
-            while all.key().is_some_and(is_dead) {
-                yielding::step();
-                all.next();
-            }
-            all.status().map_err(StoreError::of(DOING))?;
-            if !all.valid() {
-                drop(all);
-                let deleted = open.db.delete_file_in_range_cf(open.family(Family::Blob), &first, &last);
-                deleted.map_err(StoreError::of(DOING))?;
-            }
-        }
-        Ok(())
     }
 
     fn bytes_between(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {

@@ -56,7 +56,20 @@ pub struct Reclaim {
     has_rest: bool,
     /// Half of the blobs were garbage when the last compaction began.
     is_behind: bool,
+    /// The last job has put blobs back in place, so the next is a survey.
+    has_inlined: bool,
+    /// That of the last survey.
+    scope: Scope,
     last: Finding,
+}
+
+/// Where garbage is looked for.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    #[default]
+    All,
+    /// The other families have data of no slot, and RocksDB's compactions keep them in bounds meanwhile.
+    Blobs,
 }
 
 #[derive(Default)]
@@ -89,10 +102,24 @@ impl Reclaim {
     }
 
     /// Starts the next job, if one is due.
-    pub(super) fn advance(&mut self, shard: &mut Shard, flusher: &Flusher, context: &mut Context) {
+    pub(super) fn advance(
+        &mut self,
+        shard: &mut Shard,
+        scope: Scope,
+        flusher: &Flusher,
+        context: &mut Context,
+    ) {
         match &mut self.stage {
             Stage::Resting if context.clock.monotonic_ms() >= self.next_ms => {
-                self.survey(shard, flusher, context)
+                let has_blobs = shard.data.store.files().has_blobs();
+                if has_blobs && context.disk.has_bounds() && !std::mem::take(&mut self.has_inlined) {
+                    self.inline_blobs(shard, context);
+                } else if has_blobs || scope == Scope::All {
+                    self.survey(shard, scope, flusher, context);
+                }
+            }
+            Stage::Waiting(..) if scope == Scope::Blobs && self.scope == Scope::All => {
+                self.stage = Stage::Resting
             }
             Stage::Waiting(parts, flush) if flusher.ended() >= *flush => {
                 let (part, files) = (parts.pop().expect("it rests after the last"), shard.data.store.files());
@@ -106,10 +133,11 @@ impl Reclaim {
         }
     }
 
-    fn survey(&mut self, shard: &mut Shard, flusher: &Flusher, context: &mut Context) {
+    fn survey(&mut self, shard: &mut Shard, scope: Scope, flusher: &Flusher, context: &mut Context) {
         let (state, log_bytes) = ((shard.log.written(), flusher.ended()), shard.counters.bytes);
         let before = self.seen.replace((state, log_bytes));
-        let is_unchanged = before.is_none_or(|(before, _)| before == state);
+        let is_same_scope = std::mem::replace(&mut self.scope, scope) == scope;
+        let is_unchanged = is_same_scope && before.is_none_or(|(before, _)| before == state);
         let is_quiet = shard.room == Room::Enough
             && before.is_none_or(|(_, bytes)| log_bytes.abs_diff(bytes) <= QUIET_LOG_MAX_BYTES);
         self.begun_ms = context.clock.monotonic_ms();
@@ -120,9 +148,6 @@ impl Reclaim {
         if !is_unchanged {
             self.tries = 0;
             self.last = if self.last == Finding::Garbage { Finding::Garbage } else { Finding::Nothing };
-        }
-        if context.disk.has_bounds() && self.tries < TRIES_MAX && shard.data.store.files().has_blobs() {
-            return self.inline_blobs(shard, context);
         }
         // A busy node near its bound has no room for more compactions than those that keep it there.
         let (budget, file_bytes) = (context.disk.settings.budget, context.disk.data(None).file_bytes);
@@ -142,7 +167,8 @@ impl Reclaim {
 
     /// A bound on the disk must know the size of each table, and free the space of any key soon.
     fn inline_blobs(&mut self, shard: &Shard, context: &mut Context) {
-        (self.stage, self.tries, self.is_behind) = (Stage::Compacting(Vec::new()), self.tries + 1, false);
+        (self.stage, self.has_inlined, self.is_behind) = (Stage::Compacting(Vec::new()), true, false);
+        self.begun_ms = context.clock.monotonic_ms();
         let (files, id) = (shard.data.store.files(), shard.id);
         context.jobs.maintenance(Background::Compaction, id, move || {
             if let Err(error) = files.inline_blobs() {
@@ -164,7 +190,7 @@ impl Reclaim {
         };
         let rest_ms = (SURVEY_REST_FACTOR * (monotonic_ms - self.begun_ms)).clamp(REST_MIN_MS, REST_MAX_MS);
         (self.begun_ms, self.next_ms) = (monotonic_ms, monotonic_ms + rest_ms);
-        let Surveyed { families, large } = match result {
+        let Surveyed { mut families, large } = match result {
             Ok(surveyed) => surveyed,
             Err(error) => {
                 self.last = Finding::Settled;
@@ -174,6 +200,7 @@ impl Reclaim {
         for DeadElements { incarnation, name, version } in large {
             shard.data.garbage.note(shard.log.written().0, incarnation, &name, version);
         }
+        families.retain(|family| self.scope == Scope::All || family.is_of_blobs());
         let all = || families.iter().flat_map(Survey::probes);
         let is_garbage = |probed: &Probed| match probed {
             Probed::Garbage => true,

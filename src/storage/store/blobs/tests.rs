@@ -220,6 +220,39 @@ fn files_of_dead_blobs_go_when_no_compaction_can_run() {
 }
 
 #[test]
+fn emptied_slots_lose_their_blobs_when_no_compaction_can_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut values = Values::in_blobs(dir.path());
+    values.test.slots.iter_mut().zip(3..).for_each(|(slot, next)| slot.incarnation = Generation(next));
+    values.test.flush(2);
+    values.test.store.files().open.db.cancel_all_background_work(true);
+    assert!(matches!(values.test.store.erase_job(GENERATIONS.into()).run(), Ok(Erased::Later(_))));
+    assert_eq!(values.blob_files(), []);
+}
+
+#[test]
+fn blobs_that_only_a_snapshot_keeps_have_nothing_rewritten_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut values = Values::in_blobs(dir.path());
+    let (reader, before) = (values.test.reader(), values.all.clone());
+    values.test.store.allow_blobs(false);
+    values.overwrite(0..KEYS / 2);
+    values.test.flush(2);
+    let files = values.test.store.files();
+    let listed = [(); 2].map(|()| {
+        files.inline_blobs().unwrap();
+        files.open.db.wait_for_compact(&Default::default()).unwrap();
+        Repairs::of(&values.test.store).list().unwrap()
+    });
+    assert!(listed[0] == listed[1] && files.has_blobs());
+    reader.with_snapshot(|view| check(view, &before));
+    drop(reader);
+    files.inline_blobs().unwrap();
+    assert!(!files.has_blobs());
+    values.check();
+}
+
+#[test]
 fn the_blobs_of_a_deleted_string_are_measured_and_removed_without_a_survey() {
     let dir = tempfile::tempdir().unwrap();
     let mut values = Values::in_blobs(dir.path());
