@@ -23,6 +23,9 @@ use std::collections::BTreeMap;
 
 /// How often tables and the rows' compression are measured, which costs more than the rest.
 const THOROUGH_EVERY_MS: u64 = 1000;
+/// While the files are smaller, their compression is measured each time. Those of a new store are many times as large as
+/// their rows, so an earlier figure would make a few replaced rows count as all data.
+const STEADY_COMPRESSION_MIN_BYTES: u64 = 64 << 20;
 
 /// Whether a guess is too far above a limit to evict for it unchecked.
 pub(super) fn is_far_over(guessed_bytes: u64, limit: u64) -> bool {
@@ -275,11 +278,12 @@ impl DataSizes {
         let tables = context.disk.node.table_bounds.keys().filter(|_| is_thorough);
         (self.is_measuring, self.is_stale) = (true, false);
         self.levels_for = context.disk.settings.budget.map(|budget| budget.flush_bytes);
+        let is_large = self.space.is_some_and(|space| space.live_bytes >= STEADY_COMPRESSION_MIN_BYTES);
         let job = MeasureJob {
             files: shard.data.store.files(),
             reader: shard.data.store.reader(),
             levels_for: self.levels_for,
-            compression: (!is_thorough).then_some(self.compression),
+            compression: (is_large && !is_thorough).then_some(self.compression),
             tables: tables.map(|table| (*table, self.generations(*table).collect())).collect(),
             freed: shard.data.freed.as_deref_mut().map(Freed::take).unwrap_or_default(),
         };
