@@ -7,6 +7,9 @@ use super::lookup::{Cached, Entry, resolve};
 use super::stored::is_plain;
 use rocksdb::{DBRawIterator, ReadOptions};
 
+/// A key and its value.
+type Item<'i> = (&'i [u8], &'i [u8]);
+
 pub(super) struct Merged<'d> {
     family: Family,
     older: DBRawIterator<'d>,
@@ -32,7 +35,7 @@ impl<'d> Merged<'d> {
     }
 
     #[inline]
-    fn stored(&self) -> Option<(Family, (&[u8], &[u8]))> {
+    fn stored(&self) -> Option<(Family, Item<'_>)> {
         match (self.older.item(), self.newer.as_ref().and_then(DBRawIterator::item)) {
             (Some(older), newer) if newer.is_none_or(|newer| older.0 < newer.0) => Some((self.family, older)),
             (_, newer) => newer.map(|newer| (Family::Piece, newer)),
@@ -63,7 +66,7 @@ impl<'d> Merged<'d> {
 
     /// The current key and its entry, which `load` must have found.
     #[inline]
-    pub fn item(&self) -> Option<(&[u8], &[u8])> {
+    pub fn item(&self) -> Option<Item<'_>> {
         self.stored().map(|(_, (key, stored))| (key, self.loaded.as_deref().unwrap_or(stored)))
     }
 
