@@ -152,7 +152,19 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
             add_tables_and_bad_nodes(&mut case, &mut rng);
         }
     }
+    keep_links_for_healing(&mut case);
     case
+}
+
+/// Damage is healed only from a copy that has all writes. A replica whose link drops may never be one again if its primary
+/// keeps no log, since a damaged slot cannot be copied.
+fn keep_links_for_healing(case: &mut Case) {
+    let is_damaged = case.has("damage");
+    for Node { settings, .. } in case.nodes.iter_mut().filter(|_| is_damaged) {
+        if settings.iter().any(|setting| setting == "--binlog-retention-bytes=0") {
+            settings.retain(|setting| !setting.starts_with("drop-link="));
+        }
+    }
 }
 
 fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
