@@ -41,8 +41,17 @@ pub fn check(first: &Server, url: &str, route: &Route, has_cache: bool) {
     assert!(is_made, "a cluster that has recovered is not backed up\n{said}");
     assert_eq!(restored(url, route, &backups).as_ref(), Ok(&now), "the last backup differs");
     let until = Instant::now() + Duration::from_secs(90);
-    while restored(url, route, &archive).as_ref() != Ok(&now) {
-        assert!(Instant::now() < until, "the archive does not catch up\n{}", tool(url, "status").0);
+    loop {
+        let found = restored(url, route, &archive);
+        if found.as_ref() == Ok(&now) {
+            break;
+        }
+        let status = || tool(url, "status").0;
+        assert!(
+            Instant::now() < until,
+            "the archive does not catch up\n{found:?}\nfor {now:?}\n{}",
+            status()
+        );
         sleep(Duration::from_secs(10));
     }
     let listed = tool(url, &format!("backup --list {backups}")).0;
