@@ -42,7 +42,8 @@ pub fn check(first: &Server, url: &str, route: &Route, has_cache: bool) {
     assert_eq!(restored(url, route, &backups).as_ref(), Ok(&now), "the last backup differs");
     let until = Instant::now() + Duration::from_secs(90);
     loop {
-        let found = restored(url, route, &archive);
+        // A transfer whose client has given up may still have run.
+        let (found, now) = (restored(url, route, &archive), accounts(route, 0));
         if found.as_ref() == Ok(&now) {
             break;
         }
