@@ -572,7 +572,10 @@ impl Service {
         // In a cluster the clients wait for a majority, but not for a copy that knobs hold back.
         let mut settings = self.case.nodes.iter().flat_map(|node| &node.settings);
         let is_held_back = settings.any(|of| of.starts_with("replica-window-bytes="));
-        (self.case.setup != Setup::Cluster || is_held_back) && self.begins_segments_often()
+        match self.case.setup {
+            Setup::Cluster => is_held_back && self.begins_segments_often(),
+            _ => is_held_back || self.begins_segments_often(),
+        }
     }
 
     /// As `await_recovery`, while the clients go on.
