@@ -376,6 +376,7 @@ impl ReplicaLink {
 
     fn perform(&mut self, action: Action, events: &mut Vec<Event>) {
         match action {
+            _ if self.would_copy_damage(&action) => self.refuse(offers::DAMAGED.into()),
             Action::Send(message) => {
                 let message = self.first_beat.instead_of(message);
                 self.wire.queue(&message);

@@ -407,6 +407,12 @@ impl Primary {
         self.slots.as_ref()
     }
 
+    /// Internal: the position that the replica has named for a slot, until all streams flow.
+    #[doc(hidden)]
+    pub fn claimed(&self, slot: SlotName) -> Option<Position> {
+        self.claims.get(&slot).copied().flatten()
+    }
+
     /// The replica's node id, once it has subscribed.
     pub fn node(&self) -> Option<NodeId> {
         self.node

@@ -8,7 +8,7 @@ use haypile_tests::filling::{existing, fill};
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::power::log_dir;
-use haypile_tests::nodes::{assert_same, caught_up, eventually, info, pk, replicate, take_writes};
+use haypile_tests::nodes::{assert_same, caught_up, eventually, info, info_text, pk, replicate, take_writes};
 use haypile_tests::simulator::in_simulated_time;
 use std::fs;
 use std::path::PathBuf;
@@ -191,6 +191,37 @@ fn a_slot_that_cannot_be_copied_holds_up_no_other_and_follows_after_its_salvage(
     let salvage = Command::new(haypile_binary()).args(["salvage", "--yes", "-p", &port]).output().unwrap();
     assert!(salvage.status.success(), "{salvage:?}");
     eventually("it has all slots", || has(&replica, "{green}2", "old"));
+}
+
+#[test]
+fn a_replica_whose_full_sync_would_need_a_damaged_slot_keeps_its_data_until_the_salvage() {
+    let short_logs = ["--binlog-segment-bytes", "1MiB", "--binlog-retention-bytes", "0"];
+    let mut primary = Server::start(Options::shards(1).with(&short_logs));
+    let replica_of = format!("127.0.0.1 {}", primary.port());
+    let mut replica = Server::start(Options::shards(1).with(&["--replicaof", &replica_of]));
+    for key in ["low", "{green}2"] {
+        set_confirmed(&primary, key, "old");
+    }
+    replica.terminate();
+    let long = noise(1, 100_000);
+    assert_eq!(primary.client().must(&args!["SET", "green", long]), Value::ok());
+    fill(&mut primary.client(), "{low}", 0..100, 60_000, &[]);
+    primary.terminate();
+    primary.restart();
+    eventually("the log has rolled over", || !log_dir(&primary, 0).join(format!("{:020}.log", 1)).exists());
+    assert!(flip_in(&primary, &long[50_000..50_016]) > 0);
+    scrub(&primary);
+    eventually("a slot is damaged", || primary.client().info("damaged_slots") == 1);
+    replica.restart();
+    let new = Server::start(Options::shards(1).with(&["--replicaof", &replica_of]));
+    for node in [&replica, &new] {
+        eventually("it says what to do", || info_text(node).contains("haypile salvage"));
+    }
+    assert!(has(&replica, "low", "old") && has(&replica, "{green}2", "old"));
+    let port = primary.port().to_string();
+    let salvage = Command::new(haypile_binary()).args(["salvage", "--yes", "-p", &port]).output().unwrap();
+    assert!(salvage.status.success(), "{salvage:?}");
+    [replica, new].iter().for_each(|node| assert_same(node, &primary));
 }
 
 /// `low` is in slot 161, on the first shard. The second has `green` in 545, `blue` in 692 and `red` in 911.
