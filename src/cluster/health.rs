@@ -42,6 +42,9 @@ pub struct Health {
     pub impairment: Option<Impairment>,
     /// For how long it has lately stood still.
     pub stalled_ms: u64,
+    /// How long a command usually waits until a core takes it.
+    #[serde(default)]
+    pub delay_ms: u64,
 }
 
 /// The times for which a process, one of its cores or its disk has lately stood still.

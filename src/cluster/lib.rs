@@ -187,6 +187,8 @@ pub mod member;
 pub mod membership;
 pub mod messages;
 pub mod orders;
+#[doc(hidden)]
+pub mod overload;
 pub mod overview;
 pub mod placement;
 pub mod plan;

@@ -244,6 +244,43 @@ const BLOCKED_CORES: &str = r#"
     }
 "#;
 
+/// A core works for 0.1 s of its CPU before each turn, as it would for a crowd of clients.
+const BUSY_CORES: &str = r#"
+    static long micros(clockid_t clock) {
+        struct timespec now;
+        syscall(SYS_clock_gettime, clock, &now);
+        return now.tv_sec * 1000000 + now.tv_nsec / 1000;
+    }
+    int clock_gettime(clockid_t clock, struct timespec *now) {
+        static __thread long last;
+        char name[16];
+        if (micros(CLOCK_MONOTONIC) > last + 5000) {
+            prctl(PR_GET_NAME, name);
+            if (!strncmp(name, "core-", 5) && is_slow()) {
+                for (long end = micros(CLOCK_THREAD_CPUTIME_ID) + 100000; micros(CLOCK_THREAD_CPUTIME_ID) < end;) {}
+            }
+            last = micros(CLOCK_MONOTONIC);
+        }
+        return syscall(SYS_clock_gettime, clock, now);
+    }
+"#;
+
+/// A core gets a tenth of the time, in short turns, as under a CPU quota.
+const THROTTLED_CORES: &str = r#"
+    int clock_gettime(clockid_t clock, struct timespec *now) {
+        static __thread long last;
+        char name[16];
+        syscall(SYS_clock_gettime, CLOCK_MONOTONIC, now);
+        if (now->tv_sec * 10 + now->tv_nsec / 100000000 != last) {
+            last = now->tv_sec * 10 + now->tv_nsec / 100000000;
+            prctl(PR_GET_NAME, name);
+            long left_us = 90000 - now->tv_nsec / 1000 % 100000;
+            if (!strncmp(name, "core-", 5) && left_us > 0 && is_slow()) usleep(left_us);
+        }
+        return syscall(SYS_clock_gettime, clock, now);
+    }
+"#;
+
 const SLOW_READS: &str = r#"
     ssize_t pread(int file, void *into, size_t bytes, off_t at) {
         if (is_slow()) usleep(200000);
@@ -279,6 +316,16 @@ fn a_primary_whose_clients_wait_for_its_disk_hands_over() {
 #[test]
 fn a_primary_whose_core_keeps_blocking_hands_over() {
     hands_over_when_slow(BLOCKED_CORES, "everysec");
+}
+
+#[test]
+fn a_primary_that_gets_little_cpu_hands_over() {
+    hands_over_when_slow(THROTTLED_CORES, "everysec");
+}
+
+#[test]
+fn a_primary_that_is_far_busier_than_the_others_hands_over() {
+    hands_over_when_slow(BUSY_CORES, "everysec");
 }
 
 /// A read for each slot would take over half a minute.
@@ -355,6 +402,28 @@ fn nodes_that_stall_alike_keep_their_slots() {
     });
     take_writes(&cluster.nodes);
     assert!(cluster.nodes.iter().all(|node| !node.log_tail_of(1 << 20).contains("other nodes have taken")));
+}
+
+#[test]
+fn slots_that_lose_their_majority_do_not_pause_an_async_table() {
+    let cluster = Cluster::start(3, &Options::shards(1).measured());
+    cluster.must("table add cache --copies 1 --layout single");
+    // A process gives up no slots in its first six seconds.
+    sleep(Duration::from_secs(6));
+    cluster.await_served();
+    let (address, ..) = shares(&cluster.must("status")).into_iter().max_by_key(|(_, own, _)| *own).unwrap();
+    let primary = cluster.nodes.iter().position(|node| node.address().to_string() == address).unwrap();
+    let mut client = cluster.nodes[primary].client();
+    assert_eq!(client.ask("SELECT 1"), Value::ok());
+    (0..3).filter(|node| *node != primary).for_each(|node| cluster.nodes[node].signal("KILL"));
+    let (began, mut longest) = (Instant::now(), Duration::ZERO);
+    while began.elapsed() < Duration::from_secs(5) {
+        let sent = Instant::now();
+        assert_eq!(client.ask("SET key v"), Value::ok());
+        longest = longest.max(sent.elapsed());
+        sleep(Duration::from_millis(1));
+    }
+    assert!(longest < Duration::from_millis(450), "{longest:?}");
 }
 
 #[test]

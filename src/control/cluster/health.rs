@@ -16,9 +16,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const CHECK_EVERY_MS: u64 = 200;
-/// The cores and the logs are asked this often, and at every check after a stall. A fixed interval could always miss
-/// stalls of the same period.
+/// A fixed interval could always miss stalls of the same period.
+const CHECK_EVERY_MS: Range<u64> = 150..250;
+/// The cores and the logs are asked this often, and at every check after a stall.
 const PROBE_EVERY_MS: Range<u64> = 400..1_400;
 /// The CPU time of a core is measured once its answer is this late.
 const SLOW_MS: u64 = 100;
@@ -32,10 +32,12 @@ const UNSYNCED_MAX_MS: u64 = 1_000;
 pub async fn run(cluster: Rc<Cluster>) {
     let mut probe_at_ms = 0;
     loop {
-        let mut due_ms = boot_ms() + CHECK_EVERY_MS;
-        sleep(Duration::from_millis(CHECK_EVERY_MS)).await;
+        let pause_ms = fastrand::u64(CHECK_EVERY_MS);
+        let mut due_ms = boot_ms() + pause_ms;
+        sleep(Duration::from_millis(pause_ms)).await;
         if due_ms >= probe_at_ms || cluster.stalls.borrow().total_ms() > 0 {
             let (ends, worked_ms) = ask_cores(&cluster.cores).await;
+            cluster.overload.borrow_mut().note_probe(boot_ms().saturating_sub(due_ms), boot_ms());
             due_ms += worked_ms + await_syncs(&cluster.cores, &ends).await;
             probe_at_ms = due_ms + fastrand::u64(PROBE_EVERY_MS);
         }
@@ -45,7 +47,7 @@ pub async fn run(cluster: Rc<Cluster>) {
 }
 
 /// Returns where the logs end, and for how many milliseconds the slowest core has worked before it answered. That time
-/// is no stall: the work would follow the slots to any other node.
+/// is no stall, though it can be an overload.
 async fn ask_cores(cores: &Cores) -> (Vec<LogEnd>, u64) {
     let mut asked = pin!(cores.ask_cores(CoreRequest::LogEnds));
     let (responses, before) = match timeout(Duration::from_millis(SLOW_MS), &mut asked).await {
@@ -89,7 +91,7 @@ async fn await_syncs(cores: &Cores, ends: &[LogEnd]) -> u64 {
 }
 
 pub fn stalls(cluster: &Cluster) -> bool {
-    cluster.stalls.borrow().are_frequent(boot_ms())
+    cluster.stalls.borrow().are_frequent(boot_ms()) || cluster.overload.borrow().is_on(boot_ms())
 }
 
 pub fn impairment(cluster: &Cluster) -> Option<Impairment> {
@@ -108,5 +110,10 @@ pub fn now(cluster: &Cluster) -> Health {
     let has_lease = !cores.published.is_lease_over();
     let (writable, stalled_ms) =
         (set::of(writable.filter(|_| has_lease)), cluster.stalls.borrow().total_ms());
-    Health { writable, impairment: impairment(cluster), stalled_ms }
+    Health {
+        writable,
+        impairment: impairment(cluster),
+        stalled_ms,
+        delay_ms: cluster.overload.borrow().delay_ms(),
+    }
 }

@@ -9,15 +9,15 @@
 //! 1. `registry.rs` reads the registry twice a second. `Cluster::align` then brings this node's roles in line
 //!    with the map, and begins a term for the slots that it gains.
 //! 2. `heartbeats.rs` sends the heartbeats and collects lease grants. `Cluster::renew` publishes the end of
-//!    the lease, which each core checks once in every turn. `overview.rs` measures the statistics that the
-//!    heartbeats carry.
+//!    the lease, which each core checks once in every turn. `lapses.rs` gives up the slots that would end it.
+//!    `overview.rs` measures the statistics that the heartbeats carry.
 //! 3. On the cluster leader, `manager.rs` runs elections. A voter responds in `votes.rs`, after it
 //!    has written its promise to `cluster.json` (`state_file.rs`).
 //! 4. Also on the leader, `planning.rs` runs the planner twice a second, writes its result into the map, and
 //!    removes fulfilled placement requests. `balancing.rs` adds what the cluster moves without an operator.
 //! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
 //!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops, and
-//!    `step_down.rs` for one that `health.rs` finds unable to serve.
+//!    `step_down.rs` for one that `health.rs` or `overload.rs` finds unable to serve.
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
@@ -38,9 +38,11 @@ mod hand_over;
 mod health;
 mod heartbeats;
 mod invariants;
+mod lapses;
 mod manager;
 mod membership;
 mod names;
+mod overload;
 pub(crate) mod overview;
 mod planning;
 mod registry;
@@ -75,6 +77,7 @@ use haypile_cluster::lease::Lease;
 use haypile_cluster::map::{AddedTable, ChangedGroups, FIRST, Map, ReplicaGroup};
 use haypile_cluster::member::{Disk, Heartbeat, Member};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
+use haypile_cluster::overload::Overload;
 use haypile_cluster::placement;
 use haypile_cluster::registry::AnyRegistry;
 use haypile_cluster::roles::LocalNode;
@@ -108,10 +111,6 @@ const PEER_POLL_EVERY: Duration = Duration::from_millis(20);
 const LEFT_OUT: &str =
     "the cluster has begun without the data of this node, which keeps it and takes no part";
 
-/// This long after a group's lease has expired, the node gives up its slots, provided that it still serves
-/// others.
-const LAPSES_AFTER_MS: u64 = 500;
-
 pub struct Cluster {
     cores: Rc<Cores>,
     roles: Rc<Roles>,
@@ -133,7 +132,7 @@ pub struct Cluster {
     in_force: Cell<u32>,
     /// Slots that this node is about to serve.
     taking: RefCell<TableSlots>,
-    /// Slots that it leads but does not serve, because their lease has expired.
+    /// Slots that it leads but does not serve, because their lease is not renewed.
     lapsed: RefCell<TableSlots>,
     /// Slots that it leads but does not serve, because a disk has failed.
     unserved: RefCell<TableSlots>,
@@ -164,6 +163,7 @@ pub struct Cluster {
     balancing: balancing::Balancing,
     restart: restart::Restart,
     stalls: RefCell<Stalls>,
+    overload: RefCell<Overload>,
     /// It cannot hand its slots over, and sends no heartbeats until others have been elected.
     awaits_election: Cell<bool>,
     /// Startup has determined which data this node has.
@@ -196,6 +196,7 @@ impl Cluster {
             member: RefCell::new(Member::new(boot_ms(), stored.promises.clone())),
             restart: restart::Restart::new(stored.map.is_none()),
             stalls: RefCell::default(),
+            overload: RefCell::default(),
             stored: RefCell::new(stored),
             file: Mutex::new(file),
             lease: RefCell::default(),
@@ -484,28 +485,6 @@ impl Cluster {
         next.set_all(&set::common(&next.own(), &unserved), &Role::Leaving(address.clone()));
         failed_disk::restrict(self, &mut next);
         next
-    }
-
-    /// Gives up the slots whose lease has expired until it is renewed, so that the other slots can be served
-    /// meanwhile. Returns the slots that are not served.
-    fn note_lapsed(&self) -> TableSlots {
-        let (stored, lease, now_ms) = (self.stored.borrow(), self.lease.borrow(), boot_ms());
-        let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == self.id);
-        let is_over = |(group, _): &(&ReplicaGroup, &SlotSet)| {
-            now_ms >= lease.until_ms(&self.id, group.voters()).saturating_add(LAPSES_AFTER_MS)
-        };
-        let (lapsed, lasting): (Vec<_>, Vec<_>) = own.partition(is_over);
-        let mut over = TableSlots::new();
-        if !self.member.borrow().is_settled(now_ms) {
-            return over;
-        }
-        lapsed.into_iter().for_each(|(group, slots)| set::add(&mut over, group.table, slots));
-        // If all leases have expired, this node is cut off or was suspended a moment ago, and it gives up
-        // nothing.
-        if !lasting.is_empty() {
-            self.lapsed.borrow_mut().clone_from(&over);
-        }
-        over
     }
 
     /// Brings the roles in line with the map and the promises.

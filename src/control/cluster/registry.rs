@@ -5,12 +5,13 @@
 use super::manager::{self, Manager};
 use super::{
     Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks, full_syncs,
-    health, heartbeats, membership, overview, restart, shard_balance, shared, step_down, votes,
+    health, heartbeats, lapses, membership, overload, overview, restart, shard_balance, shared, step_down,
+    votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
 use haypile_base::paging;
-use haypile_base::slot::set::{self, TableSlots};
+use haypile_base::slot::set;
 use haypile_base::util::exit;
 use haypile_cluster::entries::{
     CLUSTER, EPOCH, Entry, MAP, NEW_DEFAULTS, NODE_WITH_DATA, NODES, REPORTS, SPACES, TABLE, Table, entries,
@@ -49,8 +50,6 @@ struct Poller {
     manager: Manager,
     /// The nodes to which heartbeats are being sent.
     heartbeats_to: BTreeSet<String>,
-    /// Slots that this node cannot serve.
-    lapsed: TableSlots,
     /// When and at which epoch this node last wrote its free space.
     published_space: (u64, u32),
     /// When it last wrote its report.
@@ -70,19 +69,19 @@ pub async fn run(cluster: Rc<Cluster>) {
     tokio::task::spawn_local(full_syncs::run(cluster.clone()));
     tokio::task::spawn_local(full_disks::run(cluster.clone()));
     tokio::task::spawn_local(health::run(cluster.clone()));
+    tokio::task::spawn_local(overload::run(cluster.clone()));
+    tokio::task::spawn_local(lapses::run(cluster.clone()));
     tokio::task::spawn_local(step_down::run(cluster.clone()));
     let cores = cluster.cores.clone();
     tokio::task::spawn_local(async move { cores.openings.keep().await });
     let (mut changed, mut failing) = (cluster.changed.subscribe(), None::<String>);
     let (told, manager) = (BTreeSet::new(), Manager::default());
     tokio::task::spawn_local(overview::measure(cluster.clone()));
-    let lapsed = TableSlots::new();
     let mut poller = Poller {
         cluster: cluster.clone(),
         has_joined: false,
         manager,
         heartbeats_to: told,
-        lapsed,
         published_space: (0, 0),
         reported_ms: 0,
         topology: Topology::read(&cluster.cores.node.data_dir).unwrap_or_else(|why| {
@@ -111,7 +110,6 @@ pub async fn run(cluster: Rc<Cluster>) {
         }
         copies::follow_first_table(&cluster).await;
         poller.start_heartbeats();
-        poller.lapsed = cluster.note_lapsed();
         if let Err(why) = cluster.align().await {
             tracing::warn!(why, "this node does not do yet what the cluster's map says");
         }
@@ -248,8 +246,9 @@ impl Poller {
         lines.extend(restart::shown(&self.cluster));
         lines.extend(full_syncs::shown(&self.cluster));
         lines.extend(self.cluster.measured.in_doubt(&self.cluster.address()));
-        if !self.lapsed.is_empty() {
-            let slots = set::shown_all(&self.lapsed);
+        let lapsed = lapses::ending(&self.cluster);
+        if !lapsed.is_empty() {
+            let slots = set::shown_all(&lapsed);
             let why = "most of the nodes that have copies are silent";
             lines.push(format!("slots {slots} are not served: {why}"));
         }

@@ -1,16 +1,15 @@
-//! A primary whose disk is full, or that keeps stalling, hands its slots to copies that can do better. The rebalancing
-//! gives it others when it has recovered.
+//! A primary whose disk is full, or that keeps stalling or is overloaded, hands its slots to copies that can do better. The
+//! rebalancing gives it others when it has recovered.
 
-use super::manager::ask_all;
 use super::membership::{change_members, is_nearly_caught_up, own_groups};
-use super::{Cluster, damage, health};
+use super::{Cluster, damage, health, overload};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
-use haypile_cluster::health::{Impairment, stalls_more};
+use haypile_cluster::health::{Health, Impairment, stalls_more};
 use haypile_cluster::layout::collector;
 use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
-use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
+use haypile_cluster::overload::does_better;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -19,7 +18,6 @@ use tokio::time::sleep;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A node that stalls may run only for a moment at a time, so it cannot wait long before it tries again.
 const RETRY: Duration = Duration::from_millis(30);
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
 /// Disks that fill at the same rate should all have said so by then, and a compaction may have made room.
 const FULL_FOR: Duration = Duration::from_secs(3);
 /// The node's own reserves of disk space have been released by then.
@@ -127,9 +125,9 @@ async fn better_nodes(cluster: &Rc<Cluster>, impairment: Impairment) -> BTreeSet
         return well;
     }
     // The last heartbeats of a node that stalls too may be several stalls old.
-    let answers = ask_all(cluster, well, ClusterRequest::Health, ANSWER_WAIT).await;
-    let stalled_ms = cluster.stalls.borrow().total_ms();
-    let is_better = |(_, answer): &(String, ClusterResponse)| matches!(answer, ClusterResponse::Health(its) if stalls_more(stalled_ms, its.stalled_ms));
+    let (answers, own) = (overload::health_of(cluster, well).await, health::now(cluster));
+    let is_better =
+        |(_, its): &(String, Health)| stalls_more(own.stalled_ms, its.stalled_ms) || does_better(its, &own);
     answers.into_iter().filter(is_better).map(|(node, _)| node).collect()
 }
 
