@@ -6,10 +6,11 @@ use super::balance::{is_balanced, shares};
 use haypile_tests::args;
 use haypile_tests::disks::{SmallDisk, Writers, assert_kept};
 use haypile_tests::filling::{each, existing, fill, noise};
-use haypile_tests::harness::{Options, Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, eventually, metrics, take_writes};
 use haypile_tests::preload::preload;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -113,8 +114,78 @@ fn reads_and_deletions_of_an_async_table_go_on_when_all_disks_are_full() {
     assert_eq!(primaries(), before);
     assert!(!cluster.tool("status").1);
     assert_eq!(existing(&mut client, "key", 0..300), 300);
-    let deleted = each(&mut client, 0..300, |key| args!["DEL", format!("key{key}")]);
+    let deleted = each(&mut client, 0..200, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
+    delete_in_programs(&mut client, 200..240, 1);
+    assert_eq!(client.must(&deletion_of(240..300)), Value::Int(60));
+    assert_eq!(existing(&mut client, "key", 0..300), 0);
+}
+
+fn deletion_of(keys: Range<usize>) -> Vec<Vec<u8>> {
+    args!["DEL"].into_iter().chain(keys.map(|key| format!("key{key}").into())).collect()
+}
+
+/// Deletes keys in scripts and in transactions, so many in each.
+fn delete_in_programs(client: &mut Client, keys: Range<usize>, at_once: usize) {
+    for (round, first) in keys.step_by(at_once).enumerate() {
+        let (deletion, deleted) = (deletion_of(first..first + at_once), Value::Int(at_once as i64));
+        if round % 2 == 0 {
+            let script = args!["EVAL", "return redis.call('del', unpack(KEYS))", at_once.to_string()];
+            assert_eq!(client.must(&[&script[..], &deletion[1..]].concat()), deleted);
+        } else {
+            assert_eq!(client.ask("MULTI"), Value::ok());
+            client.must(&deletion);
+            assert_eq!(client.ask("EXEC"), Value::Array(vec![deleted]));
+        }
+    }
+}
+
+#[test]
+fn so_do_scripts_and_transactions_over_nodes_that_need_a_majority() {
+    let Some(disks) = (0..3).map(|_| SmallDisk::mount(400, 1)).collect::<Option<Vec<_>>>() else { return };
+    let cluster = on_disks(2, &["--cluster-consistency", "majority"], &disks);
+    fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    disks.iter().for_each(SmallDisk::fill);
+    write_until_most_are_full(&cluster);
+    let mut client = cluster.nodes[1].client();
+    delete_in_programs(&mut client, 0..40, 1);
+    delete_in_programs(&mut client, 40..140, 10);
+    assert_eq!(client.must(&deletion_of(140..200)), Value::Int(60));
+    for key in 200..220 {
+        let set = client.must(&args![
+            "EVAL",
+            "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], 'v')",
+            "1",
+            format!("key{key}")
+        ]);
+        assert!(set.error_text().starts_with("OOM"), "{set:?}");
+    }
+    assert!(
+        client
+            .ask("MSET key200 v key201 v key202 v key203 v key204 v")
+            .error_text()
+            .starts_with("CLUSTERDOWN")
+    );
+
+    disks.iter().for_each(SmallDisk::make_room);
+    take_writes(&cluster.nodes);
+    assert_eq!([0..200, 200..300].map(|keys| existing(&mut client, "key", keys)), [0, 100]);
+    for key in 200..220 {
+        let set = args!["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", format!("key{key}")];
+        eventually("scripts add data again", || client.must(&set) == Value::ok());
+    }
+}
+
+fn write_until_most_are_full(cluster: &Cluster) {
+    eventually("most disks are full", || {
+        let mut client = cluster.nodes[1].client();
+        let mut set =
+            |key| client.call(&args!["MSET", format!("filler{key}"), noise(key, 30_000), "last", "1"]).ok();
+        !(0..100).all(|key| set(key) == Some(Value::ok()))
+            && cluster.nodes.iter().filter(|node| is_full(node)).count() >= 2
+    });
+    // Longer than clients wait for replicas, and than a hand-over takes to begin.
+    sleep(Duration::from_secs(8));
 }
 
 #[test]
@@ -127,24 +198,14 @@ fn so_do_those_that_need_a_majority() {
     fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
     fill(&mut cluster.nodes[1].client(), "{many}", 0..2000, 1, &[]);
     disks.iter().for_each(SmallDisk::fill);
-    eventually("most disks are full", || {
-        let mut client = cluster.nodes[1].client();
-        let mut set =
-            |key| client.call(&args!["MSET", format!("filler{key}"), noise(key, 30_000), "last", "1"]).ok();
-        !(0..100).all(|key| set(key) == Some(Value::ok()))
-            && cluster.nodes.iter().filter(|node| is_full(node)).count() >= 2
-    });
-    // Longer than clients wait for replicas, and than a hand-over takes to begin.
-    sleep(Duration::from_secs(8));
+    write_until_most_are_full(&cluster);
     let mut client = cluster.nodes[1].client();
     assert_eq!(existing(&mut client, "key", 0..300), 300);
     let deleted = each(&mut client, 0..100, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
     let many = args!["DEL"].into_iter().chain((0..2000).map(|key| format!("{{many}}{key}").into()));
     assert_eq!(client.must(&Vec::from_iter(many)), Value::Int(2000));
-    let several =
-        |from| args!["DEL"].into_iter().chain((0..20).map(move |at| format!("key{}", 20 * from + at).into()));
-    let deleted = each(&mut client, 5..10, |from| several(from).collect());
+    let deleted = each(&mut client, 5..10, |from| deletion_of(20 * from..20 * (from + 1)));
     assert!(deleted.iter().all(|reply| reply.int() == Some(20)), "{deleted:?}");
     assert!(!cluster.tool("status").1);
 

@@ -2,11 +2,14 @@
 //!
 //! A replica with a full disk takes no records, and keeps the rest of its log for deletions. A primary that has no majority
 //! without it refuses all other writes. Only then may the replica use that space: see `Published::needed_though_full`.
+//!
+//! The replica of an `async` table may lack far more than fits there. So DEL and UNLINK with keys on several nodes then
+//! run without a distributed transaction.
 
 use super::Cluster;
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_cluster::map::ReplicaGroup;
+use haypile_cluster::map::{Map, ReplicaGroup};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,23 +28,39 @@ pub async fn run(cluster: Rc<Cluster>) {
         let lasting = set::of(set::each(&now).filter(|(table, slot)| set::holds(&before, *table, *slot)));
         published.needed_though_full.set(Arc::new(lasting));
         before = now;
+        published.set_lacks_space_for_transactions(lacks_space_for_transactions(&cluster));
     }
+}
+
+/// The other nodes that are heard, and whose disks are full or are not.
+fn heard(cluster: &Cluster, is_full: bool) -> BTreeSet<String> {
+    let member = cluster.member.borrow();
+    let all = member.heartbeats(boot_ms());
+    all.filter(|said| said.report.as_ref().is_some_and(|report| report.disk_full) == is_full)
+        .map(|said| said.from.clone())
+        .collect()
+}
+
+/// Whether a group of an `async` table has too many replicas with full disks for a majority.
+fn lacks_space_for_transactions(cluster: &Cluster) -> bool {
+    let mut full = heard(cluster, true);
+    full.extend(cluster.cores.published.any_full().then(|| cluster.id.clone()));
+    let is_short = |group: &ReplicaGroup| {
+        let with_space = group.members.iter().filter(|node| **node != group.primary && !full.contains(*node));
+        cluster.is_async(group.table) && with_space.count() < group.members.len() / 2
+    };
+    !full.is_empty()
+        && cluster.stored.borrow().map.iter().flat_map(Map::groups).any(|(group, _)| is_short(group))
 }
 
 /// The slots of which this node is a replica, and whose primaries need it and take only deletions.
 fn needed(cluster: &Cluster) -> TableSlots {
-    let (stored, member) = (cluster.stored.borrow(), cluster.member.borrow());
+    let stored = cluster.stored.borrow();
     let Some(map) = &stored.map else { return TableSlots::new() };
-    let heard = |is_full: bool| -> BTreeSet<&String> {
-        let all = member.heartbeats(boot_ms());
-        all.filter(|said| said.report.as_ref().is_some_and(|report| report.disk_full) == is_full)
-            .map(|said| &said.from)
-            .collect()
-    };
-    let (full, with_space) = (heard(true), heard(false));
+    let (full, with_space) = (heard(cluster, true), heard(cluster, false));
     let followed = || map.groups().filter(|(group, _)| group.primary != cluster.id && group.has(&cluster.id));
     let is_short = |group: &ReplicaGroup| {
-        let others = with_space.iter().filter(|node| ***node != group.primary && group.has(node));
+        let others = with_space.iter().filter(|node| **node != group.primary && group.has(node));
         !cluster.is_async(group.table) && others.count() < group.members.len() / 2
     };
     let short: BTreeSet<_> =

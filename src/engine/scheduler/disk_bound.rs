@@ -72,7 +72,10 @@ pub struct DiskBound {
     flags: Option<&'static FullTables>,
     /// The tables to which commands may not add data now. None while nothing is refused.
     pub full: Option<&'static FullTables>,
-    refused: Vec<Bounded>,
+    /// What is above its bound, and whether it is far above.
+    refused: Vec<(Bounded, bool)>,
+    /// The tables whose writes need replicas with full disks. They count as far above a bound.
+    with_full_replicas: Vec<TableId>,
 }
 
 impl DiskBound {
@@ -88,6 +91,7 @@ impl DiskBound {
             flags: None,
             full: None,
             refused,
+            with_full_replicas: Vec::new(),
         }
     }
 
@@ -122,7 +126,7 @@ impl DiskBound {
     }
 
     pub(crate) fn is_refused(&self, of: Bounded) -> bool {
-        self.refused.contains(&of)
+        self.refused.iter().any(|(refused, _)| *refused == of)
     }
 
     /// Internal: whether one command's writes to these tables are too large ever to fit. Nothing is evicted for such a command.
@@ -230,22 +234,46 @@ impl DiskBound {
     }
 
     fn refuse(&mut self, refused: &[(Bounded, u64)]) {
-        if refused.is_empty() && self.refused.is_empty() {
+        let before = self.all_full();
+        let is_far_over = |of, limit: u64| self.data(of).bytes > limit + limit / FAR_OVER_PARTS;
+        self.refused = refused.iter().map(|(of, limit)| (*of, is_far_over(*of, *limit))).collect();
+        self.set_flags(&before);
+    }
+
+    /// Internal: sets the tables for which `has_full_replicas` holds. `is_meant`: None for no table.
+    #[doc(hidden)]
+    pub fn note_full_replicas(&mut self, is_meant: Option<impl Fn(&TableId) -> bool>) {
+        let tables =
+            is_meant.map_or(Vec::new(), |is_meant| (0..self.tables).map(TableId).filter(is_meant).collect());
+        if tables != self.with_full_replicas {
+            let before = self.all_full();
+            self.with_full_replicas = tables;
+            self.set_flags(&before);
+        }
+    }
+
+    /// Internal: whether a table takes only deletions, because its majority needs replicas whose disks are full.
+    #[doc(hidden)]
+    pub fn has_full_replicas(&self, table: TableId) -> bool {
+        self.with_full_replicas.contains(&table)
+    }
+
+    fn all_full(&self) -> BTreeMap<Bounded, bool> {
+        let of_replicas = self.with_full_replicas.iter().map(|table| (Some(*table), true));
+        self.refused.iter().copied().chain(of_replicas).collect()
+    }
+
+    fn set_flags(&mut self, before: &BTreeMap<Bounded, bool>) {
+        let now = self.all_full();
+        if now.is_empty() && before.is_empty() {
             return;
         }
         let flags = *self.flags.get_or_insert_with(|| FullTables::leak(self.tables));
-        let set = |of: Bounded, is_full: bool, is_far_over: bool| {
-            flags.set(of, is_full);
-            flags.far_over.into_iter().for_each(|far_over| far_over.set(of, is_far_over));
-        };
-        for of in self.refused.iter().filter(|before| refused.iter().all(|(of, _)| of != *before)) {
-            set(*of, false, false);
+        for of in before.keys().chain(now.keys()) {
+            flags.set(*of, now.contains_key(of));
+            flags.far_over.into_iter().for_each(|far_over| far_over.set(*of, now.get(of) == Some(&true)));
         }
-        for (of, limit) in refused {
-            set(*of, true, self.data(*of).bytes > limit + limit / FAR_OVER_PARTS);
-        }
-        self.refused = refused.iter().map(|(of, _)| *of).collect();
-        self.full = Some(flags).filter(|_| !refused.is_empty());
+        self.full = Some(flags).filter(|_| !now.is_empty());
     }
 }
 

@@ -659,6 +659,7 @@ impl Tasks {
                 (Reply::Error(ClientError::DISK_FULL), Lsn::ZERO)
             }
             (Ok(reply), None) => {
+                let deletes = deletes || done.effects.iter().all(|effect| effect.change.deletes());
                 if !of.shard.may_write(WriteKind::Command { deletes })
                     || of.shard.holds_back(&task.call.call())
                 {

@@ -198,6 +198,11 @@ impl Core {
     /// Checks whether this node may still answer as a primary.
     pub fn check_lease(&mut self) {
         let level = self.consensus_level();
+        let (configured, context) = (self.node.config.consensus_level, &mut self.owner.context);
+        let needs_replicas = |table: &_| !context.published.is_async(*table, configured);
+        let takes_only_deletions =
+            context.published.has_quorum_for_deletions() && context.published.lacks_quorum(level);
+        context.disk.note_full_replicas(takes_only_deletions.then_some(needs_replicas));
         if self.assigning.check_lease(&self.owner.context, level) {
             self.connections.await_all();
         }

@@ -149,8 +149,8 @@ fn may_run(call: &Call<'_>, client: ClientId, latched: bool, local: &mut LocalSh
     let (shard, pacer) = (&local.shard, &mut local.upkeep.pacer);
     let admission = shard.admission(WriteKind::Command { deletes: !call.command.spec.has(flag::DENYOOM) });
     if admission == Admission::Refuse {
-        // The command may write nothing, like SORT. `Shard::run` refuses what it does write.
-        return true;
+        // The command may write nothing, like SORT, or only delete, like a script. `Shard::run` refuses all else.
+        return shard.admission(WriteKind::DELETION) != Admission::Wait;
     }
     let is_overdue = || call.key_names().iter().any(|key| local.overdue_keys.contains(key));
     if shard.holds_back(call) || !local.overdue_keys.is_empty() && !latched && is_overdue() {

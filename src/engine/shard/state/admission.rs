@@ -187,9 +187,12 @@ impl Shard {
     /// Whether the disk has no space for these effects. `little` means that the command adds little or no data.
     pub fn refuses(&self, effects: &[Effect], little: bool) -> bool {
         let is_short = || self.log_full && !self.log.has_capacity_for_part(SPACE_FOR_SMALL_WRITES);
+        let only_deletes = || effects.iter().all(|effect| effect.change.deletes());
         !effects.is_empty()
-            && (self.accepted_writes().refuses(little)
-                || is_short() && !effects.iter().all(|effect| effect.change.deletes()))
+            && match self.accepted_writes() {
+                AcceptedWrites::Nothing => true,
+                accepted => (accepted.refuses(little) || is_short()) && !only_deletes(),
+            }
     }
 }
 

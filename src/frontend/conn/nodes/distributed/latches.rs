@@ -39,7 +39,8 @@ pub(super) fn admit(core: &Core, slots: &[TableSlot], is_whole: bool, writes: bo
     let (map, context) = (&core.node.map, &core.owner.context);
     let lacks_copies = writes && context.published.lacks_quorum(core.consensus_level());
     let is_served = |(table, slot): &TableSlot| {
-        map.may_write(*table, *slot) && (!lacks_copies || context.is_async(*table))
+        map.may_write(*table, *slot)
+            && (!lacks_copies || context.is_async(*table) || context.disk.has_full_replicas(*table))
     };
     let is_unsure = core.node.is_lapsed() || core.shared.stopping.load(Ordering::Acquire);
     if is_unsure || is_whole && map.pause().is_some() || !slots.iter().all(is_served) {

@@ -136,6 +136,14 @@ impl Participant {
         if with_core(|core| lacks_majority(core, &self.latches.session.state.borrow().slots, false)) {
             return Err(Failure::Unavailable);
         }
+        // As for a command on one node, the coordinator tries again until the replicas have space.
+        let needs_space = |effect: &Effect| {
+            !effect.change.deletes()
+                && with_core(|core| core.owner.context.disk.has_full_replicas(effect.table))
+        };
+        if work.refused != Refused::Never && work.effects.iter().any(needs_space) {
+            return Err(Failure::Unavailable);
+        }
         with_core(|core| {
             let is_latched = |effect: &Effect| {
                 let key = (effect.table, effect.name.to_bytes());

@@ -29,6 +29,8 @@ pub(crate) struct Judge {
     requires_atomic: bool,
     /// `SlotAccess::lacks_copies` does not apply to commands that add no data.
     takes_deletions: bool,
+    /// Full disks keep this table from transactions over nodes, so DEL and UNLINK go on without them.
+    splits_deletions: bool,
 }
 
 /// Which commands run as distributed transactions if their keys are on several nodes.
@@ -50,11 +52,11 @@ pub(crate) fn may_distribute(node: &Node, session: &Session) -> bool {
     have_all_nodes_learned && node.config.slot_forward && !is_cluster_client
 }
 
-/// What a script or a transaction will write is not known beforehand, and a key that gets another name is written anew.
-fn adds_no_data(spec: &Spec) -> bool {
-    !spec.has(flag::DENYOOM)
-        && !matches!(spec.group, Group::Scripting | Group::Transactions)
-        && !["rename", "renamenx", "move"].contains(&spec.name)
+/// A script or a transaction is refused once it has turned out to add data: see `DiskBound::has_full_replicas`. A key
+/// that gets another name is written anew.
+fn may_add_no_data(spec: &Spec) -> bool {
+    matches!(spec.group, Group::Scripting | Group::Transactions)
+        || !spec.has(flag::DENYOOM) && !["rename", "renamenx", "move"].contains(&spec.name)
 }
 
 impl Judge {
@@ -87,8 +89,21 @@ impl Judge {
         });
         let takes_deletions =
             access.lacks_copies && node.published.as_ref().is_some_and(|of| of.has_quorum_for_deletions());
+        let splits_deletions = node.published.as_ref().is_some_and(|of| {
+            of.lacks_space_for_transactions() && of.is_async(session.table, node.config.consensus_level)
+        });
         let hash = node.hash;
-        Judge { hash, access, client, incomplete, distributes, copies, requires_atomic, takes_deletions }
+        Judge {
+            hash,
+            access,
+            client,
+            incomplete,
+            distributes,
+            copies,
+            requires_atomic,
+            takes_deletions,
+            splits_deletions,
+        }
     }
 
     pub(crate) fn without_distributing(self) -> Judge {
@@ -98,6 +113,7 @@ impl Judge {
     fn distributes(&self, spec: &Spec, args: &Args<'_>) -> bool {
         match self.distributes {
             Distributes::Nothing => false,
+            _ if self.splits_deletions && ["del", "unlink"].contains(&spec.name) => false,
             _ if spec.name == "exec" => !block::changes_tables(args),
             Distributes::WhatMustBeAtomic => spread::by_keys(spec.name).is_none(),
             Distributes::WhatNoClientCaches => {
@@ -132,7 +148,7 @@ impl Judge {
                 _ => verdict,
             }
         };
-        let lacks_copies = self.access.lacks_copies && !(self.takes_deletions && adds_no_data(spec));
+        let lacks_copies = self.access.lacks_copies && !(self.takes_deletions && may_add_no_data(spec));
         match verdict(SlotAccess { lacks_copies, ..self.access }) {
             Verdict::Serve if self.reads_incomplete(map, table, spec, args) => match self.access.elsewhere {
                 Elsewhere::Refuse => Verdict::Refuse(ClientError::INCOMPLETE),
