@@ -15,12 +15,15 @@ const STRETCH: Duration = Duration::from_micros(150);
 const OTHERS_TO_OWN: u32 = 3;
 /// The clock is read only once per this many steps, since it costs a tenth of the shortest step.
 const STEPS_PER_CHECK: u32 = 16;
+/// How long `note_disk_read` lasts: at least half of this.
+const READS_MS: u64 = 1000;
 /// How long `hurry` lasts.
 const HURRY_MS: u64 = 1000;
 
 static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Milliseconds since `BEGIN`.
 static HURRY_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
+static READS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static STEPS: Cell<u32> = const { Cell::new(0) };
@@ -47,6 +50,22 @@ pub fn never() {
 /// soon wait for it. On a busy CPU, each yield costs a thread part of its share.
 pub fn hurry() {
     HURRY_UNTIL_MS.store(ms_at(Instant::now()) + HURRY_MS, Relaxed);
+}
+
+/// Internal: a client has waited for the disk at this moment.
+#[doc(hidden)]
+pub fn note_disk_read(moment: Instant) {
+    let now_ms = ms_at(moment);
+    // All cores read the variable, so it must seldom be written.
+    if READS_UNTIL_MS.load(Relaxed) < now_ms + READS_MS / 2 {
+        READS_UNTIL_MS.store(now_ms + READS_MS, Relaxed);
+    }
+}
+
+/// Internal: whether clients are reading from the disk, and background work can afford to go slowly for them.
+#[doc(hidden)]
+pub fn should_spare_disk(now: Instant) -> bool {
+    ms_at(now) < READS_UNTIL_MS.load(Relaxed) && !is_in_hurry(now)
 }
 
 fn is_in_hurry(now: Instant) -> bool {
@@ -78,6 +97,18 @@ mod tests {
     fn who_has_waited_long_works_longer() {
         assert_eq!(stretch_after(Duration::from_micros(20)), STRETCH);
         assert_eq!(stretch_after(Duration::from_millis(6)), Duration::from_millis(2));
+    }
+
+    #[test]
+    fn the_disk_is_spared_only_while_clients_read() {
+        // Later than any hurry of another test.
+        let now = Instant::now() + Duration::from_secs(3_600);
+        assert!(!should_spare_disk(now));
+        note_disk_read(now);
+        assert!(should_spare_disk(now + Duration::from_millis(READS_MS / 2)));
+        assert!(!should_spare_disk(now + Duration::from_millis(READS_MS + 1)));
+        hurry();
+        assert!(!should_spare_disk(Instant::now()));
     }
 
     #[test]

@@ -173,7 +173,7 @@ impl Maintenance {
         }
         let fill = ((shard.data.fill() - 0.4) / 0.6).max(0.0);
         self.level = level;
-        if (2.0 * level).max(fill).max(disk_backlog) >= HURRY_FROM {
+        if (2.0 * level).max(fill).max(disk_backlog) >= HURRY_FROM || shard.is_full() {
             yielding::hurry();
         }
         self.sealing.check_triggers(shard, &self.wholes, level, monotonic_ms);

@@ -10,6 +10,7 @@ use super::families::Database;
 use super::key::{Family, Generation, Key, row_key, split_element_key, split_row_key, split_time_key};
 use super::lookup::{Cached, flush_of_blob, follow, has_marker, is_past, uncached};
 use super::memtable::Memtable;
+use super::pace;
 use super::pins::{PinEntry, Pins};
 use super::row::Version;
 use super::stale_expiries::StaleExpiries;
@@ -200,7 +201,7 @@ const NAME: &CStr = c"haypile.garbage";
 impl CompactionFilterFactory for Factory {
     type Filter = Filter;
 
-    fn create(&mut self, _context: CompactionFilterContext) -> Filter {
+    fn create(&mut self, context: CompactionFilterContext) -> Filter {
         Filter {
             family: self.family,
             filter_state: self.filter_state.clone(),
@@ -209,6 +210,7 @@ impl CompactionFilterFactory for Factory {
             outdated: StaleExpiries::new(),
             inlines_up_to: self.filter_state.inlines_up_to.load(Relaxed),
             inlined: Vec::new(),
+            is_paced: !context.is_manual_compaction,
         }
     }
 
@@ -228,6 +230,8 @@ pub(super) struct Filter {
     inlines_up_to: u64,
     /// What the last reference was replaced by.
     inlined: Vec<u8>,
+    /// False if somebody has asked for this compaction, and may be waiting for the space.
+    is_paced: bool,
 }
 
 impl Filter {
@@ -281,6 +285,9 @@ impl Filter {
 impl CompactionFilter for Filter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
         yielding::step();
+        if self.is_paced {
+            pace::step(key.len() + value.len());
+        }
         match if self.family == Family::Blob { Stored::Entry(value) } else { Stored::decode(value) } {
             Stored::Void => Decision::Remove,
             _ if self.is_garbage(key) => Decision::Remove,

@@ -39,6 +39,7 @@ mod open_db;
 mod operand;
 mod operand_count;
 mod options;
+mod pace;
 /// Internal.
 #[doc(hidden)]
 pub mod patch;

@@ -8,6 +8,7 @@ use crate::shard::data::Data;
 use crate::shard::hot::Flushes;
 use haypile_base::metrics::latency::Event;
 use haypile_base::slot::ShardId;
+use haypile_base::util::yielding;
 use haypile_storage::store::{FetchedValue, StoreError, Wanted};
 use slab::Slab;
 use std::time::Instant;
@@ -110,6 +111,7 @@ impl PendingReads {
         let Pending { waiter, result, began, .. } = self.all.remove(id);
         if !matches!(waiter, Waiter::Expiry(_) | Waiter::Base(..)) {
             let waited = began.elapsed();
+            yielding::note_disk_read(began);
             context.times.cold_waits.note(waited);
             context.events.note(Event::ColdRead, waited.as_nanos() as u64, context.clock.now_ms());
         }
