@@ -41,8 +41,11 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
         if let Ok(Err(why)) = &answered {
             tracing::debug!(to, why, "no answer from a node of the cluster");
         }
-        if !matches!(answered, Ok(Ok(_))) {
+        if matches!(answered, Ok(Ok(_))) {
+            cluster.silent.borrow_mut().remove(&to);
+        } else {
             link = None;
+            cluster.silent.borrow_mut().insert(to.clone());
         }
         // A node that runs may have closed the connection, after CLIENT KILL.
         if was_kept && matches!(answered, Ok(Err(_))) {
@@ -60,6 +63,7 @@ pub async fn run(cluster: Rc<Cluster>, to: String) {
         // The sender lives as long as the process.
         let _ = timeout(EVERY, changed.changed()).await;
     }
+    cluster.silent.borrow_mut().remove(&to);
 }
 
 /// Shares `client_limits` with the nodes whose heartbeats arrive. Runs until the process ends.

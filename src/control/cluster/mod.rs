@@ -128,6 +128,8 @@ pub struct Cluster {
     file: Mutex<PathBuf>,
     member: RefCell<Member>,
     lease: RefCell<Lease>,
+    /// The nodes that have not answered the last heartbeat.
+    silent: RefCell<BTreeSet<String>>,
     /// The epoch of the last map that the cores have applied.
     in_force: Cell<u32>,
     /// Slots that this node is about to serve.
@@ -200,6 +202,7 @@ impl Cluster {
             stored: RefCell::new(stored),
             file: Mutex::new(file),
             lease: RefCell::default(),
+            silent: RefCell::default(),
             in_force: Cell::default(),
             taking: RefCell::default(),
             lapsed: RefCell::default(),

@@ -246,7 +246,7 @@ impl Poller {
         lines.extend(restart::shown(&self.cluster));
         lines.extend(full_syncs::shown(&self.cluster));
         lines.extend(self.cluster.measured.in_doubt(&self.cluster.address()));
-        let lapsed = lapses::ending(&self.cluster);
+        let lapsed = lapses::lapsed(&self.cluster);
         if !lapsed.is_empty() {
             let slots = set::shown_all(&lapsed);
             let why = "most of the nodes that have copies are silent";
