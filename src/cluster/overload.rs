@@ -33,8 +33,11 @@ pub struct Overload {
 
 impl Overload {
     pub fn note_probe(&mut self, delay_ms: u64, now_ms: u64) {
-        self.probes.retain(|(ended_ms, _)| now_ms < ended_ms + WINDOW_MS);
         self.probes.push_back((now_ms, delay_ms));
+        // The longer probes wait, the fewer end within the window.
+        while self.probes.len() > PROBES_MIN && self.probes[0].0 + WINDOW_MS <= now_ms {
+            self.probes.pop_front();
+        }
     }
 
     /// The median of the recent probes.
@@ -54,21 +57,21 @@ impl Overload {
             self.gained_slots_ms = now_ms;
         }
         if now_ms < self.gained_slots_ms + NEW_FOR_MS {
-            self.suspects_slots |= another_stalls || self.was_recent(now_ms);
+            self.suspects_slots |= another_stalls || has_gained && self.was_recent(now_ms);
         } else {
             self.suspects_slots &= self.is_slow();
         }
     }
 
-    /// Compares a node that `is_slow` with the others. `cores_work`: a core has had nearly all of a CPU.
+    /// Compares a node that `is_slow` with the others. `cores_work`: a core has had most of a CPU.
     pub fn compare(&mut self, own: &Health, others: &[Health], cores_work: bool, now_ms: u64) {
         let better = others.iter().filter(|other| does_better(other, own)).count();
-        if 2 * better <= others.len() || cores_work && self.suspects_slots {
+        if 2 * better <= others.len() {
             return;
         }
         if !self.is_on(now_ms) {
             // With several nodes out, the rest would be overloaded next.
-            if others.iter().any(|other| other.impairment.is_some()) {
+            if others.iter().any(|other| other.impairment.is_some()) || cores_work && self.suspects_slots {
                 return;
             }
             self.hold_ms =
@@ -140,6 +143,13 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_slow_however_few_probes_it_answers() {
+        let mut overload = Overload::default();
+        (1..=10).for_each(|n| overload.note_probe(2_000, n * 3_000));
+        assert!(overload.is_slow());
+    }
+
+    #[test]
     fn slots_that_overload_their_next_primary_too_stay_there() {
         let (mut node, others) = (Node::new(), [waits(1), waits(1)]);
         node.overload.note_slots(true, true, node.now_ms);
@@ -153,6 +163,13 @@ mod tests {
         assert!(!node.runs(30, 1, &others, false));
         node.overload.note_slots(true, false, node.now_ms);
         assert!(!node.runs(600, 40, &others, true), "the rebalancing has brought them back");
+    }
+
+    #[test]
+    fn a_node_that_is_slow_even_without_slots_stays_overloaded() {
+        let mut node = Node::new();
+        node.overload.note_slots(true, false, node.now_ms);
+        assert!(node.runs(600, 40, &[waits(1), waits(1)], true));
     }
 
     #[test]

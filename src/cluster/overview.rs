@@ -60,6 +60,9 @@ pub struct Report {
     /// Internal: for how long it has lately stood still.
     #[doc(hidden)]
     pub stalled_ms: u64,
+    /// Internal: it `stalls` because it is overloaded, which only one node at a time is.
+    #[doc(hidden)]
+    pub is_overloaded: bool,
 }
 
 impl Report {

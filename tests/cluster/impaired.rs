@@ -305,7 +305,7 @@ const BLOCKED_CORES: &str = r#"
     }
 "#;
 
-/// A core works for 0.1 s of its CPU before each turn, as it would for a crowd of clients.
+/// A core is busy with other work for four fifths of the time, as it would be with a crowd of clients.
 const BUSY_CORES: &str = r#"
     static long micros(clockid_t clock) {
         struct timespec now;
@@ -315,10 +315,10 @@ const BUSY_CORES: &str = r#"
     int clock_gettime(clockid_t clock, struct timespec *now) {
         static __thread long last;
         char name[16];
-        if (micros(CLOCK_MONOTONIC) > last + 5000) {
+        if (micros(CLOCK_MONOTONIC) > last + 50000) {
             prctl(PR_GET_NAME, name);
             if (!strncmp(name, "core-", 5) && is_slow()) {
-                for (long end = micros(CLOCK_THREAD_CPUTIME_ID) + 100000; micros(CLOCK_THREAD_CPUTIME_ID) < end;) {}
+                for (long end = micros(CLOCK_THREAD_CPUTIME_ID) + 200000; micros(CLOCK_THREAD_CPUTIME_ID) < end;) {}
             }
             last = micros(CLOCK_MONOTONIC);
         }

@@ -117,7 +117,8 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
 pub fn takes_records(cluster: &Cluster, said: &Heartbeat) -> bool {
     let stalled_ms = cluster.stalls.borrow().total_ms();
     said.report.as_ref().is_none_or(|of| {
-        !of.disk_full && of.failed_slots == 0 && !(of.stalls && stalls_more(of.stalled_ms, stalled_ms))
+        let is_slower = of.is_overloaded || of.stalls && stalls_more(of.stalled_ms, stalled_ms);
+        !of.disk_full && of.failed_slots == 0 && !is_slower
     })
 }
 

@@ -9,21 +9,21 @@ use haypile_cluster::health::Health;
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_frontend::admin::process;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
-/// A core that gets this part of a CPU is slow because of its own work.
-const WORKING_SHARE: f64 = 0.75;
+/// A core that gets this part of a CPU during so many checks is slow because of its own work.
+const WORKING_SHARE: f64 = 0.5;
+const SAMPLES: usize = 3;
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
-    let mut led = TableSlots::new();
+    let (mut led, mut samples) = (TableSlots::new(), VecDeque::new());
     loop {
-        let before = cluster.overload.borrow().is_slow().then(|| (Instant::now(), cores_cpu_s()));
         sleep(CHECK_EVERY).await;
         let own = cluster.roles.assigned().own();
         let has_gained = !set::without(&own, &led).is_empty();
@@ -31,7 +31,12 @@ pub async fn run(cluster: Rc<Cluster>) {
         let stalls = |said: &Heartbeat| said.report.as_ref().is_some_and(|report| report.stalls);
         let another_stalls = cluster.member.borrow().heartbeats(boot_ms()).any(stalls);
         cluster.overload.borrow_mut().note_slots(has_gained, another_stalls, boot_ms());
-        if let Some((began, before)) = before {
+        if !cluster.overload.borrow().is_slow() {
+            samples.clear();
+            continue;
+        }
+        samples.push_back((Instant::now(), cores_cpu_s()));
+        if let Some((began, before)) = (samples.len() > SAMPLES).then(|| samples.pop_front()).flatten() {
             let used = cores_cpu_s().into_iter().filter_map(|(core, now)| Some(now - before.get(&core)?));
             compare(&cluster, used.fold(0.0, f64::max) >= WORKING_SHARE * began.elapsed().as_secs_f64())
                 .await;

@@ -222,6 +222,7 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
         findings: damage::findings(cluster),
         stalls: health::stalls(cluster),
         stalled_ms: cluster.stalls.borrow().total_ms(),
+        is_overloaded: cluster.overload.borrow().is_on(boot_ms()),
     }
 }
 
