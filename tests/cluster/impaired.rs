@@ -145,9 +145,21 @@ fn so_do_scripts_and_transactions_over_nodes_that_need_a_majority() {
     let Some(disks) = (0..3).map(|_| SmallDisk::mount(400, 1)).collect::<Option<Vec<_>>>() else { return };
     let cluster = on_disks(2, &["--cluster-consistency", "majority"], &disks);
     fill(&mut cluster.nodes[1].client(), "key", 0..300, 100, &[]);
+    assert_eq!(
+        cluster.nodes[1].client().must(&args!["SET", "{large}1", noise(1, 1_000_000).repeat(20)]),
+        Value::ok()
+    );
     disks.iter().for_each(SmallDisk::fill);
     write_until_most_are_full(&cluster);
     let mut client = cluster.nodes[1].client();
+    let renamed = client.must(&args![
+        "EVAL",
+        "return redis.call('rename', KEYS[1], KEYS[2])",
+        "2",
+        "{large}1",
+        "{large}2"
+    ]);
+    assert!(renamed.error_text().starts_with("OOM"), "{}", renamed.error_text());
     delete_in_programs(&mut client, 0..40, 1);
     delete_in_programs(&mut client, 40..140, 10);
     assert_eq!(client.must(&deletion_of(140..200)), Value::Int(60));

@@ -28,7 +28,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         let lasting = set::of(set::each(&now).filter(|(table, slot)| set::holds(&before, *table, *slot)));
         published.needed_though_full.set(Arc::new(lasting));
         before = now;
-        published.set_lacks_space_for_transactions(lacks_space_for_transactions(&cluster));
+        published.with_full_replicas.set(Arc::new(with_full_replicas(&cluster)));
     }
 }
 
@@ -41,16 +41,20 @@ fn heard(cluster: &Cluster, is_full: bool) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether a group of an `async` table has too many replicas with full disks for a majority.
-fn lacks_space_for_transactions(cluster: &Cluster) -> bool {
+/// The slots of `async` tables that have too many replicas with full disks for a majority.
+fn with_full_replicas(cluster: &Cluster) -> TableSlots {
     let mut full = heard(cluster, true);
     full.extend(cluster.cores.published.any_full().then(|| cluster.id.clone()));
     let is_short = |group: &ReplicaGroup| {
         let with_space = group.members.iter().filter(|node| **node != group.primary && !full.contains(*node));
         cluster.is_async(group.table) && with_space.count() < group.members.len() / 2
     };
-    !full.is_empty()
-        && cluster.stored.borrow().map.iter().flat_map(Map::groups).any(|(group, _)| is_short(group))
+    let (stored, mut all) = (cluster.stored.borrow(), TableSlots::new());
+    let groups = stored.map.iter().filter(|_| !full.is_empty()).flat_map(Map::groups);
+    groups
+        .filter(|(group, _)| is_short(group))
+        .for_each(|(group, slots)| set::add(&mut all, group.table, slots));
+    all
 }
 
 /// The slots of which this node is a replica, and whose primaries need it and take only deletions.

@@ -63,13 +63,14 @@ pub struct Published {
     lacks_quorum: AtomicBool,
     /// In a cluster: they would be enough together with those whose disks are full.
     has_quorum_for_deletions: AtomicBool,
-    /// In a cluster: full disks leave a replica group of an `async` table without the majority that distributed
-    /// transactions wait for.
-    lacks_space_for_transactions: AtomicBool,
     /// Internal: the slots whose records this node logs although its disk is full, in the space that it keeps for
     /// deletions. Their primaries have no majority without it, and take only deletions.
     #[doc(hidden)]
     pub needed_though_full: SharedSlots,
+    /// Internal: the slots of `async` tables that full disks leave without the majority that distributed transactions
+    /// wait for.
+    #[doc(hidden)]
+    pub with_full_replicas: SharedSlots,
     /// By shard: as many replicas as the level asks for have its log up to here.
     acknowledged: Box<[AtomicU64]>,
     /// In a cluster: replicas that must have acknowledged a write to any of the tables that were added to it.
@@ -127,7 +128,7 @@ impl Published {
             quorum_level: AtomicU32::new(0),
             lacks_quorum: AtomicBool::new(false),
             has_quorum_for_deletions: AtomicBool::new(false),
-            lacks_space_for_transactions: AtomicBool::new(false),
+            with_full_replicas: SharedSlots::default(),
             needed_though_full: SharedSlots::default(),
             acknowledged: zeros(shards),
             tables_level: AtomicU32::new(0),
@@ -425,18 +426,6 @@ impl Published {
     #[doc(hidden)]
     pub fn set_quorum_for_deletions(&self, has: bool) {
         self.has_quorum_for_deletions.store(has, Ordering::Release);
-    }
-
-    /// Internal.
-    #[doc(hidden)]
-    pub fn lacks_space_for_transactions(&self) -> bool {
-        self.lacks_space_for_transactions.load(Ordering::Relaxed)
-    }
-
-    /// Internal.
-    #[doc(hidden)]
-    pub fn set_lacks_space_for_transactions(&self, lacks: bool) {
-        self.lacks_space_for_transactions.store(lacks, Ordering::Relaxed);
     }
 }
 

@@ -198,6 +198,7 @@ impl Core {
     /// Checks whether this node may still answer as a primary.
     pub fn check_lease(&mut self) {
         let level = self.consensus_level();
+        self.node.update_full_replicas();
         let (configured, context) = (self.node.config.consensus_level, &mut self.owner.context);
         let needs_replicas = |table: &_| !context.published.is_async(*table, configured);
         let takes_only_deletions =

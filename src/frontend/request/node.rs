@@ -8,6 +8,7 @@ use haypile_base::config::Config;
 use haypile_base::metrics::CoreStats;
 use haypile_base::slot::assignment::Role;
 use haypile_base::slot::copies::SlotCopies;
+use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{CoreId, Slot, SlotHash, TableId};
 use haypile_base::util::latest::LatestCopy;
 use haypile_base::util::locked;
@@ -68,6 +69,9 @@ pub struct Node {
     /// `None` unless some primary of a cluster has slots with different replicas.
     pub(crate) slot_copies: Option<Arc<SlotCopies>>,
     slot_copies_version: u64,
+    /// That of `Published`. None if it is empty.
+    pub(crate) with_full_replicas: Option<Arc<TableSlots>>,
+    with_full_replicas_version: u64,
     pub(crate) non_atomic_writes: Arc<NonAtomicWrites>,
     pub(crate) hot_keys: HotKeys,
     /// None: nothing is shared with a replication thread.
@@ -96,6 +100,8 @@ impl Node {
             cluster_view: LatestCopy::default(),
             slot_copies: None,
             slot_copies_version: 0,
+            with_full_replicas: None,
+            with_full_replicas_version: 0,
             non_atomic_writes: Arc::default(),
             hot_keys: HotKeys::default(),
             published: None,
@@ -148,6 +154,19 @@ impl Node {
     /// primaries have ports for such clients.
     pub(crate) fn cluster_view(&self) -> Option<Arc<ClusterView>> {
         self.cluster_view.get(self.status.cluster_view(), |view| view.map(Arc::new))
+    }
+
+    /// Once in a turn, as `update_slot_copies`.
+    #[inline]
+    pub(crate) fn update_full_replicas(&mut self) {
+        let Some(latest) = self.published.as_ref().map(|published| &published.with_full_replicas) else {
+            return;
+        };
+        let version = latest.version();
+        if std::mem::replace(&mut self.with_full_replicas_version, version) != version {
+            let slots = (*latest.get()).clone();
+            self.with_full_replicas = (!slots.is_empty()).then(|| Arc::new(slots));
+        }
     }
 
     /// Returns whether `slot_copies` has changed. It must not between two verdicts on one command.

@@ -159,9 +159,12 @@ fn count(written_bytes: &mut u64, effects: &[Effect], adds: bool) -> Result<(), 
     *written_bytes += effects.iter().map(|effect| size_bytes(effect) as u64).sum::<u64>();
     let is_refused = with_core(|core| {
         let disk = &core.owner.context.disk;
-        is_first && disk.is_full(table) || disk.is_too_large(*written_bytes, [table].into_iter())
+        let is_bounded =
+            is_first && disk.is_full(table) || disk.is_too_large(*written_bytes, [table].into_iter());
+        // Even a value that only gets another name would take the space that full replicas keep for deletions.
+        adds && is_bounded || disk.has_full_replicas(table)
     });
-    if adds && is_refused { Err(ClientError::OOM) } else { Ok(()) }
+    if is_refused { Err(ClientError::OOM) } else { Ok(()) }
 }
 
 async fn write(id: u64, effects: Vec<Effect>, adds: bool, awaits_copies: bool) -> Result<(), Failure> {

@@ -29,8 +29,8 @@ pub(crate) struct Judge {
     requires_atomic: bool,
     /// `SlotAccess::lacks_copies` does not apply to commands that add no data.
     takes_deletions: bool,
-    /// Full disks keep this table from transactions over nodes, so DEL and UNLINK go on without them.
-    splits_deletions: bool,
+    /// Full disks keep these slots from transactions over nodes, so DEL and UNLINK go on without them.
+    with_full_replicas: Option<Arc<TableSlots>>,
 }
 
 /// Which commands run as distributed transactions if their keys are on several nodes.
@@ -89,9 +89,7 @@ impl Judge {
         });
         let takes_deletions =
             access.lacks_copies && node.published.as_ref().is_some_and(|of| of.has_quorum_for_deletions());
-        let splits_deletions = node.published.as_ref().is_some_and(|of| {
-            of.lacks_space_for_transactions() && of.is_async(session.table, node.config.consensus_level)
-        });
+        let with_full_replicas = node.with_full_replicas.clone().filter(|_| !requires_atomic);
         let hash = node.hash;
         Judge {
             hash,
@@ -102,7 +100,7 @@ impl Judge {
             copies,
             requires_atomic,
             takes_deletions,
-            splits_deletions,
+            with_full_replicas,
         }
     }
 
@@ -113,7 +111,6 @@ impl Judge {
     fn distributes(&self, spec: &Spec, args: &Args<'_>) -> bool {
         match self.distributes {
             Distributes::Nothing => false,
-            _ if self.splits_deletions && ["del", "unlink"].contains(&spec.name) => false,
             _ if spec.name == "exec" => !block::changes_tables(args),
             Distributes::WhatMustBeAtomic => spread::by_keys(spec.name).is_none(),
             Distributes::WhatNoClientCaches => {
@@ -141,7 +138,11 @@ impl Judge {
             let is_split =
                 || map.own().is_some() && spec.has(flag::WRITE) && spread::by_keys(spec.name).is_some();
             match is_apart {
-                true if self.distributes(spec, args) => Verdict::Distribute,
+                true if self.distributes(spec, args)
+                    && !self.lacks_space_to_distribute(map, table, spec, args) =>
+                {
+                    Verdict::Distribute
+                }
                 true if self.requires_atomic && (verdict == Verdict::Serve || is_split()) => {
                     Verdict::Refuse(NOT_ATOMIC)
                 }
@@ -167,6 +168,13 @@ impl Judge {
         args: &Args<'_>,
     ) -> bool {
         has_different_replicas(self.copies.as_deref(), (map, self.hash), table, spec, args)
+    }
+
+    fn lacks_space_to_distribute(&self, map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> bool {
+        let Some(full) = &self.with_full_replicas else { return false };
+        ["del", "unlink"].contains(&spec.name)
+            && named_slots((map, self.hash), table, spec, args)
+                .any(|(table, slot)| set::holds(full, table, slot))
     }
 
     fn reads_incomplete(&self, map: &SlotMap, table: TableId, spec: &Spec, args: &Args<'_>) -> bool {
