@@ -13,8 +13,11 @@ use tempfile::TempDir;
 
 /// Keys after those of `filled`, whose blocks are compressed.
 const COMPRESSED: Range<usize> = 90_000..92_000;
-/// A string and a field, far from the ends of their files and from `WHOLE`.
-const DAMAGED: [u64; 2] = [750, 751];
+/// Far from the ends of its file and from `WHOLE`.
+const DAMAGED_STRING: u64 = 750;
+/// Fields are stored in the order of their hashes, so the damaged one needs a key of its own, with these fields.
+const OTHER_FIELDS: Range<usize> = 80_000..80_400;
+const DAMAGED_FIELD: u64 = 80_200;
 const WHOLE: Range<u64> = 1_000..KEYS / 2;
 
 fn compressible(at: usize) -> Vec<u8> {
@@ -45,8 +48,9 @@ fn damaged(direct_reads: &str) -> Server {
     let mut server = filled(direct_reads);
     server.restart();
     each(&mut server.client(), COMPRESSED, |at| args!["SET", key(at as u64), compressible(at)]);
+    each(&mut server.client(), OTHER_FIELDS, |at| args!["HSET", "other", at.to_string(), value(at as u64)]);
     server.terminate();
-    assert!(DAMAGED.iter().all(|at| flip_in(&server, &value(*at)[500..516]) > 0));
+    assert!([DAMAGED_STRING, DAMAGED_FIELD].iter().all(|at| flip_in(&server, &value(*at)[500..516]) > 0));
     server
 }
 
@@ -69,15 +73,16 @@ fn reads_of_whole_and_damaged_blocks_stay_within_their_memory() {
         }
         // The ring joins the requests of a pipeline.
         let replies = client.must_all(&Vec::from_iter(WHOLE.step_by(7).map(read)));
-        assert!(WHOLE.step_by(7).map(|at| Value::Bulk(value(at))).eq(replies));
+        let wrong = WHOLE.step_by(7).zip(replies).filter(|(at, reply)| *reply != Value::Bulk(value(*at)));
+        assert_eq!(Vec::from_iter(wrong.map(|(at, reply)| (at, reply.error_text()))), []);
         // Without `cachestat`, a quick disk may have answered a read through the page cache without the ring.
         assert!(
             direct_reads == "no" || ring_entries(&server) > Some(100),
             "RocksDB has not called our pread"
         );
         assert!(!client.ask("HSCAN hash 0 COUNT 300").items()[1].items().is_empty());
-        for at in DAMAGED {
-            let said = client.must(&read(at)).error_text();
+        for command in [read(DAMAGED_STRING), args!["HGET", "other", DAMAGED_FIELD.to_string()]] {
+            let said = client.must(&command).error_text();
             assert!(said.contains("checksum"), "{said}");
         }
         // The scrub and the repair decode all blocks without RocksDB.
