@@ -295,7 +295,7 @@ fn a_new_replica_is_told_of_the_damage_and_gets_no_part_of_a_slot() {
     set(&primary, 0..4 * KEYS);
     restart_damaged(&mut primary, 7);
     assert_eq!(replica.client().ask(&format!("REPLICAOF 127.0.0.1 {} FORCE", primary.port())), Value::ok());
-    eventually("it is told", || replica.log_tail().contains("the data is damaged"));
+    eventually("it is told", || replica.log_tail().contains("damaged there: run `haypile salvage`"));
     assert_eq!(info(&replica, "master_link_status"), "down");
     salvage(&primary);
     assert_same(&replica, &primary);
