@@ -56,9 +56,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         );
         cluster.copy_requests.replace(requests);
         cluster.roles.await_copies(unserved);
-        if let Err(why) = cluster.align().await {
-            tracing::warn!(why, "this node does not do yet what the cluster's map says");
-        }
+        cluster.align_or_warn().await;
         cluster.changed.send_replace(());
     }
 }

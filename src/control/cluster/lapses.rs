@@ -41,10 +41,8 @@ async fn pause(length_ms: u64) {
 }
 
 async fn give_up(cluster: &Cluster, slots: TableSlots) {
-    if cluster.lapsed.replace(slots.clone()) != slots
-        && let Err(why) = cluster.align().await
-    {
-        tracing::warn!(why, "this node does not do yet what the cluster's map says");
+    if cluster.lapsed.replace(slots.clone()) != slots {
+        cluster.align_or_warn().await;
     }
 }
 

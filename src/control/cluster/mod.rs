@@ -434,6 +434,13 @@ impl Cluster {
         self.align().await.and(stored)
     }
 
+    /// As `align`, for callers that can leave a failure to the next poll of the registry.
+    async fn align_or_warn(&self) {
+        if let Err(why) = self.align().await {
+            tracing::warn!(why, "this node does not do yet what the cluster's map says");
+        }
+    }
+
     /// Whether the cluster has begun without this node's data, which applying the map would delete.
     async fn is_left_out(&self, map: &Map) -> bool {
         let is_new = self.stored.borrow().map.is_none();

@@ -110,9 +110,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         }
         copies::follow_first_table(&cluster).await;
         poller.start_heartbeats();
-        if let Err(why) = cluster.align().await {
-            tracing::warn!(why, "this node does not do yet what the cluster's map says");
-        }
+        cluster.align_or_warn().await;
         match &failed {
             None if failing.is_some() => tracing::info!("the registry answers again"),
             Some(why) if failed != failing => tracing::warn!(why, "registry: going on with what is known"),

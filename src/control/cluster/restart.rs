@@ -179,9 +179,7 @@ async fn ask_copies(cluster: &Rc<Cluster>, map: &Map, open: &TableSlots) -> Dura
     if !slots.is_empty() {
         decided.replace_with(|decided| set::union(decided, &slots));
         cluster.changed.send_replace(());
-        if let Err(why) = cluster.align().await {
-            tracing::warn!(why, "this node does not do yet what the cluster's map says");
-        }
+        cluster.align_or_warn().await;
     }
     ASK_EVERY
 }
