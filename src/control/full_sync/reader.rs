@@ -80,6 +80,23 @@ pub fn begin(
     std::thread::Builder::new().name("copy-out".into()).spawn(read).map(drop)
 }
 
+/// Whether a copy from this snapshot would send each of `slots` by its keys, and could read them all. Blocks.
+pub(crate) fn can_send_by_keys(
+    snapshot: &ReplicationSnapshot,
+    rewinds: DifferingKeys,
+    log: &Path,
+    slots: &[SlotName],
+) -> bool {
+    let keys = differing(log, Lsn(snapshot.upto), Some(rewinds));
+    snapshot.reader.with_snapshot(|view| {
+        slots.iter().all(|slot| {
+            let data = snapshot.slots.iter().find(|(at, _)| (at.table, at.slot) == *slot);
+            let read = |keys: &Vec<Bytes>| by_keys(view, data.map(|(_, generation)| *generation), keys);
+            matches!(keys.get(slot).map(read), Some(Ok(Some(_))))
+        })
+    })
+}
+
 /// Why reading a slot ends early.
 enum Ended {
     Failed(StoreError),

@@ -97,6 +97,8 @@ type Chunks = Consumer<Chunk>;
 enum TaskResult {
     Searched(ShardId, Result<Event, LogError>),
     MayCopy(ShardId),
+    /// Whether the damaged slots of this shard can be sent by their keys.
+    TriedRewinds(ShardId, Result<(), String>),
     Chunk(ShardId, Chunks, Option<Chunk>),
     Read(ShardId, Box<LogCursor>, LogRead),
     Committed(Vec<Lsn>),
@@ -397,7 +399,7 @@ impl ReplicaLink {
                 let upto = self.context.cores.published_upto(shard);
                 events.push(Event::Located { shard, segments: Vec::new(), upto });
             }
-            Action::AskState { shard } => self.context.cores.ask(self.ticket, shard, Replicate::State),
+            Action::AskState { shard } => self.ask_state(shard),
             // `locate` follows the answer.
             Action::Locate { shard } => self.context.cores.ask(self.ticket, shard, Replicate::Numbers),
             Action::Check { shard, check } => self.check(shard, check),
@@ -566,6 +568,10 @@ impl ReplicaLink {
             TaskResult::MayCopy(shard) => {
                 self.context.cores.ask(self.ticket, shard, Replicate::Lend { hidden: false });
             }
+            TaskResult::TriedRewinds(shard, Ok(())) => {
+                self.context.cores.ask(self.ticket, shard, Replicate::State)
+            }
+            TaskResult::TriedRewinds(_, Err(why)) => self.refuse(why),
             TaskResult::Chunk(shard, chunks, chunk) => self.copied(shard, chunks, chunk),
             TaskResult::Committed(ends) => self.wire.queue(&self.first_beat.with_ends(ends)),
             TaskResult::Read(shard, log, read) => {

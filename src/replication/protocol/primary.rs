@@ -413,6 +413,12 @@ impl Primary {
         self.claims.get(&slot).copied().flatten()
     }
 
+    /// Internal: the slots that the replica asks to be sent by their keys, until all streams flow.
+    #[doc(hidden)]
+    pub fn rewinds(&self) -> impl Iterator<Item = &Rewind> {
+        self.rewinds.values()
+    }
+
     /// The replica's node id, once it has subscribed.
     pub fn node(&self) -> Option<NodeId> {
         self.node

@@ -224,6 +224,38 @@ fn a_replica_whose_full_sync_would_need_a_damaged_slot_keeps_its_data_until_the_
     [replica, new].iter().for_each(|node| assert_same(node, &primary));
 }
 
+#[test]
+fn a_diverged_replica_keeps_its_data_if_it_needs_a_damaged_key_and_else_heals_it() {
+    for differs in [true, false] {
+        let mut primary = Server::start(Options::shards(2));
+        let replica = Server::start(Options::shards(2));
+        replicate(&replica, &primary);
+        let long = noise(1, 100_000);
+        assert_eq!(primary.client().must(&args!["SET", "green", long]), Value::ok());
+        // Enough rows that the last one is not in the damaged block.
+        fill(&mut primary.client(), "{green}", 0..100, 1_000, &[]);
+        set_confirmed(&primary, "low", "old");
+        assert_eq!(replica.client().ask("REPLICAOF NO ONE"), Value::ok());
+        let key = if differs { "green" } else { "{green}99" };
+        assert_eq!(replica.client().ask(&format!("MSET low own {key} own")), Value::ok());
+        assert_eq!(primary.client().ask("MSET low new {green}98 new"), Value::ok());
+        primary.terminate();
+        primary.restart();
+        assert!(flip_in(&primary, &long[50_000..50_016]) > 0);
+        scrub(&primary);
+        eventually("a slot is damaged", || primary.client().info("damaged_slots") == 1);
+        assert_eq!(replica.client().ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), Value::ok());
+        if differs {
+            eventually("it says what to do", || info_text(&replica).contains("haypile salvage"));
+            assert!(has(&replica, "low", "own") && has(&replica, "green", "own"));
+        } else {
+            eventually("it heals the slot", || primary.client().info("damaged_slots") == 0);
+            assert!(primary.client().ask("GET green") == Value::Bulk(long));
+            assert_same(&replica, &primary);
+        }
+    }
+}
+
 /// `low` is in slot 161, on the first shard. The second has `green` in 545, `blue` in 692 and `red` in 911.
 #[test]
 fn in_sharding_mode_each_slot_comes_from_its_own_primary_or_replica() {

@@ -4,13 +4,18 @@
 //!
 //! A replica of the entire node cannot do without a slot. It is refused before its full sync begins, and so keeps its data.
 
-use super::ReplicaLink;
+use super::{ReplicaLink, TaskResult};
+use crate::common::blocking::blocking;
+use crate::common::snapshot::snapshot;
+use crate::full_sync::reader::can_send_by_keys;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
+use haypile_engine::scheduler::messages::Replicate;
 use haypile_replication::protocol::history::History;
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::primary::{Action, Event};
+use haypile_replication::protocol::rewind_keys::{DifferingKeys, Rewind};
 use haypile_replication::protocol::wire::Message;
 
 pub(super) const DAMAGED: &str = "a full sync would need a slot that is damaged there: run `haypile salvage` on the \
@@ -39,14 +44,38 @@ impl ReplicaLink {
         }
     }
 
-    /// Whether this action would begin a full sync of the entire node that cannot end. A replica that has diverged may
-    /// need only some keys, and can then heal the damage.
-    pub(super) fn would_copy_damage(&self, action: &Action) -> bool {
-        let is_damaged = |(table, slot): &SlotName| {
-            self.machine.slots().is_none()
-                && !self.attached.is_capture
-                && set::holds(&self.context.cores.published.damage.lock().slots, *table, *slot)
+    /// Whether a slot is damaged, and the replica cannot do without it.
+    fn is_damaged_and_needed(&self, (table, slot): SlotName) -> bool {
+        self.machine.slots().is_none()
+            && !self.attached.is_capture
+            && set::holds(&self.context.cores.published.damage.lock().slots, table, slot)
+    }
+
+    /// A replica that has diverged may need only some keys of a damaged slot, and can then heal it. That is tried out
+    /// first: no shard begins its copy until all have told their state.
+    pub(super) fn ask_state(&self, shard: ShardId) {
+        let (cores, log) = (self.context.cores.clone(), self.log_dir(shard));
+        let map = cores.node.map();
+        let rewinds = || self.machine.rewinds().filter(|rewind| map.shard_of(rewind.slot.1) == shard);
+        let damaged: Vec<SlotName> =
+            rewinds().map(|rewind| rewind.slot).filter(|slot| self.is_damaged_and_needed(*slot)).collect();
+        if damaged.is_empty() {
+            return cores.ask(self.ticket, shard, Replicate::State);
+        }
+        let rewinds: Vec<Rewind> = rewinds().cloned().collect();
+        let tried = async move {
+            let snapshot = snapshot(&cores, shard).await?;
+            let own = snapshot.positions.iter().copied().collect();
+            let rewinds = DifferingKeys::new(rewinds).with_openings(cores.openings.get(), own);
+            let read = move || can_send_by_keys(&snapshot, rewinds, &log, &damaged);
+            blocking(move || read().then_some(()).ok_or_else(|| DAMAGED.into())).await
         };
+        self.spawn(async move { TaskResult::TriedRewinds(shard, tried.await) });
+    }
+
+    /// Whether this action would begin a full sync of the entire node that cannot end.
+    pub(super) fn would_copy_damage(&self, action: &Action) -> bool {
+        let is_damaged = |slot: &SlotName| self.is_damaged_and_needed(*slot);
         let is_behind = |slot: &SlotName, history: &History| {
             let has = self.machine.claimed(*slot);
             has.is_some_and(|has| {
