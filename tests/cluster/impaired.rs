@@ -117,6 +117,22 @@ fn reads_and_deletions_of_an_async_table_go_on_when_all_disks_are_full() {
     let deleted = each(&mut client, 0..200, |key| args!["DEL", format!("key{key}")]);
     assert!(deleted.iter().all(|reply| reply.int() == Some(1)), "{deleted:?}");
     delete_in_programs(&mut client, 200..240, 1);
+    // Transactions over nodes are refused, and keep nobody from reading their keys meanwhile.
+    for deletions in [(240..300).map(|key| deletion_of(key..key + 1)).collect(), vec![deletion_of(240..300)]]
+    {
+        client.must_all(&[vec![args!["MULTI"]], deletions].concat());
+        let refused = thread::scope(|scope| {
+            let exec = scope.spawn(|| client.ask("EXEC").error_text());
+            while !exec.is_finished() {
+                let began = Instant::now();
+                assert_eq!(existing(&mut cluster.nodes[0].client(), "key", 240..300), 60);
+                assert!(began.elapsed() < Duration::from_secs(3));
+                sleep(Duration::from_millis(100));
+            }
+            exec.join().unwrap()
+        });
+        assert!(refused.starts_with("CLUSTERDOWN"), "{refused}");
+    }
     assert_eq!(client.must(&deletion_of(240..300)), Value::Int(60));
     assert_eq!(existing(&mut client, "key", 0..300), 0);
 }
@@ -149,9 +165,20 @@ fn so_do_scripts_and_transactions_over_nodes_that_need_a_majority() {
         cluster.nodes[1].client().must(&args!["SET", "{large}1", noise(1, 1_000_000).repeat(20)]),
         Value::ok()
     );
+    let lists = Vec::from_iter((0..10).map(|list| format!("list{list}").into_bytes()));
+    each(&mut cluster.nodes[1].client(), 0..10, |list| args!["RPUSH", lists[list], "1", "2", "3", "4"]);
     disks.iter().for_each(SmallDisk::fill);
     write_until_most_are_full(&cluster);
     let mut client = cluster.nodes[1].client();
+    let pop = "local last for _, key in ipairs(KEYS) do last = redis.call('lpop', key) end return last";
+    assert_eq!(client.must(&[&args!["EVAL", pop, "10"][..], &lists].concat()), Value::bulk("1"));
+    assert_eq!(client.ask("MULTI"), Value::ok());
+    lists.iter().for_each(|list| drop(client.must(&args!["EVAL", pop, "1", list])));
+    assert_eq!(client.ask("EXEC"), Value::Array(vec![Value::bulk("2"); 10]));
+    assert_eq!(
+        each(&mut client, 0..10, |list| args!["EVAL", pop, "1", lists[list]]),
+        vec![Value::bulk("3"); 10]
+    );
     let renamed = client.must(&args![
         "EVAL",
         "return redis.call('rename', KEYS[1], KEYS[2])",

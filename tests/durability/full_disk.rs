@@ -174,6 +174,53 @@ fn without_a_byte_left_reads_go_on_and_deletions_make_room() {
     });
 }
 
+/// `{low}` is on the first shard, and `{red}` on the second.
+#[test]
+fn scripts_and_transactions_that_only_remove_members_go_on() {
+    let Some(disk) = SmallDisk::mount(256, 1) else { return };
+    let server = Server::start_on(&disk.data(), Options::shards(2).with(&["--binlog-segment-bytes", "1MiB"]));
+    let mut client = server.client();
+    for key in ["{low}list", "{red}list"] {
+        assert_eq!(client.ask(&format!("RPUSH {key} 1 2 3 4 5 6 7 8 9")), Value::Int(9));
+    }
+    let members = (0..5_000).flat_map(|at| args![at.to_string(), format!("member{at}")]);
+    let add = Vec::from_iter(args!["ZADD", "{low}many"].into_iter().chain(members));
+    assert_eq!(client.must(&add), Value::Int(5_000));
+    disk.fill();
+    for tag in ["{low}", "{red}"] {
+        let mut set = |at| client.must(&args!["SET", format!("{tag}{at}"), random_value(at, FILL_BYTES)]);
+        assert!((0..10_000).any(|at| set(at) != Value::ok()));
+    }
+    let eval = |script: &str, keys: &[&str]| {
+        let keys = keys.iter().map(|key| key.as_bytes().to_vec());
+        Vec::from_iter(args!["EVAL", script, keys.len().to_string()].into_iter().chain(keys))
+    };
+    let (one, both) = (["{low}list"], ["{red}list", "{low}list"]);
+    let pop = "local last for _, key in ipairs(KEYS) do last = redis.call('lpop', key) end return last";
+    assert_eq!(client.must(&eval(pop, &one)), Value::bulk("1"));
+    assert_eq!(client.must(&eval(pop, &both)), Value::bulk("2"));
+    // Too long for a turn.
+    assert_eq!(client.must(&eval(&format!("for i = 1, 1e7 do end {pop}"), &one)), Value::bulk("3"));
+    assert_eq!(
+        client.ask("LMPOP 2 {low}list {red}list LEFT").items()[1],
+        Value::Array(vec![Value::bulk("4")])
+    );
+    client.must_all(&[args!["MULTI"], eval(pop, &one), args!["LPOP", "{red}list"]]);
+    assert_eq!(client.ask("EXEC"), Value::Array(["5", "2"].map(Value::bulk).to_vec()));
+    assert_eq!(client.ask("ZREMRANGEBYSCORE {low}many 100 4099"), Value::Int(4_000));
+
+    let is_refused = |reply: Value| reply.error_text().starts_with("ERR no space left on the disk");
+    for keys in [&one[..], &both] {
+        assert!(is_refused(client.must(&eval(&format!("redis.call('rpush', KEYS[1], 'x') {pop}"), keys))));
+        client.must_all(&[args!["MULTI"], args!["RPUSH", keys[0], "x"], eval(pop, &one)]);
+        assert!(is_refused(client.ask("EXEC")));
+    }
+    assert_eq!(
+        [one[0], both[0]].map(|key| client.ask(&format!("LLEN {key}"))),
+        [Value::Int(4), Value::Int(7)]
+    );
+}
+
 /// There each overwrite needs room, also in the log's own files.
 #[test]
 fn a_full_disk_that_copies_on_write_ends_nothing() {

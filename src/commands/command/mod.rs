@@ -255,6 +255,12 @@ impl Spec {
         self.has(flag::WRITE | flag::MAY_REPLICATE)
     }
 
+    /// Internal: whether it may need space on the disk. A key that gets another name is written anew.
+    #[doc(hidden)]
+    pub fn may_take_space(&self) -> bool {
+        self.has(flag::DENYOOM) || ["rename", "renamenx", "move"].contains(&self.name)
+    }
+
     /// Whether this call may change data. One that does not holds up no reader.
     pub fn writes(&self, args: &Args<'_>) -> bool {
         let only_reads = || self.has(flag::MAY_STORE) && self.keys.of(args).is_ok_and(|keys| keys.len() < 2);

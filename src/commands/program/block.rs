@@ -362,6 +362,9 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
     let _known = server_queries::KnownAnswers::new(&args.get(1)[9..]);
     let Scope { table: main, now_ms, ignore_expiry, .. } = tx.scope;
     (tx.scope.beyond, tx.in_block, tx.may_distribute) = (beyond(args), true, may_distribute(args));
+    // A script says for itself what it has run.
+    *tx.only_removes() = items(args)
+        .all(|item| item.command.spec.group == Group::Scripting || !item.command.spec.may_take_space());
     let (has_missed, mut args_after_miss) = (Cell::new(false), 0);
     let mut is_tried = |item: &Item<'_>| {
         args_after_miss += item.args.len();
@@ -378,6 +381,9 @@ fn run_all(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Vec<Reply>, Stop> {
     (tx.scope.table, tx.scope.now_ms, tx.scope.ignore_expiry) = (main, now_ms, ignore_expiry);
     tx.check_latches()?;
     reads::check(tx)?;
+    if *tx.only_removes() {
+        tx.scope.full = None;
+    }
     Ok(replies)
 }
 

@@ -103,6 +103,7 @@ impl TxHost<'_, '_> {
             {
                 self.flushes.push(what);
             }
+            *self.tx.only_removes() &= !row.may_take_space();
         }
         self.tx.in_script = true;
         let look_ups = std::mem::take(&mut self.tx.look_ups);

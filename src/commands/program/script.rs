@@ -203,6 +203,7 @@ fn run(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let run = Run { keys, args: rest, resp3, seed: u64::from_le_bytes(*seed), kill: &kill };
     // SPOP and the like pick the same in each run, or a key that is named after their result would never be latched.
     tx.random().seed(!run.seed);
+    *tx.only_removes() |= !tx.in_block;
     let mut host = TxHost {
         tx,
         main: table,

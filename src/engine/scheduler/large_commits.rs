@@ -265,7 +265,7 @@ impl LargeCommit {
         let is_needed = matches!(self.of, CommitOf::Replicated { .. } | CommitOf::Primary { .. })
             && shard.is_full()
             && !context.published.needed_though_full.get().is_empty();
-        if refusable && shard.accepted_writes().refuses(self.work.deletes || is_needed) {
+        if refusable && shard.accepted_writes().refuses(self.work.adds_little() || is_needed) {
             return Progress::Refused(ClientError::DISK_FULL);
         }
         let is_of_client = matches!(self.of, CommitOf::Task { .. } | CommitOf::Home { .. });
@@ -286,11 +286,8 @@ impl LargeCommit {
         if !shard.may_write(kind) || self.is_held_back(shard) {
             return Progress::Waits;
         }
-        // A participant record holds up later ones, including those that free space. So on a full disk it may use the
-        // remaining space, if that is enough for all of it.
         let has_capacity = shard.log.has_capacity_beside_part(COMMIT_CAPACITY_BYTES, 1)
-            || (is_needed || matches!(self.of, CommitOf::Part { .. }))
-                && shard.has_space_beside_deletions(self.left_bytes());
+            || shard.log_full() && self.fits_though_full(shard, is_needed);
         if !has_capacity && !matches!(kind, WriteKind::Share) {
             shard.log.request_capacity_beside_turn(COMMIT_CAPACITY_BYTES);
             return match shard.log_full() && refusable {
@@ -299,6 +296,25 @@ impl LargeCommit {
             };
         }
         self.append_piece(shard, maintenance, context)
+    }
+
+    /// Whether it may use the space that a full disk has left in the log. That must be enough for all of it.
+    fn fits_though_full(&self, shard: &Shard, is_needed: bool) -> bool {
+        let (work, bytes) = (&self.work, self.left_bytes());
+        match &self.of {
+            // A participant record holds up later ones, including those that free space.
+            CommitOf::Part { .. } => {
+                work.is_small() && shard.log_admits() || shard.has_space_beside_deletions(bytes)
+            }
+            // Its participants could neither refuse a large record, nor log it.
+            CommitOf::Home { parts, .. } if !parts.is_empty() && !work.is_small() => false,
+            CommitOf::Home { .. } | CommitOf::Task { .. } => {
+                work.adds_little() && shard.has_space_for_small_writes(bytes)
+            }
+            CommitOf::Replicated { .. } | CommitOf::Primary { .. } => {
+                is_needed && shard.has_space_beside_deletions(bytes)
+            }
+        }
     }
 
     /// Whether the commit must not begin yet, because it adds to a table that is at its ceiling.

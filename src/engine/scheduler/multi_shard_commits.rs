@@ -90,7 +90,8 @@ fn is_refused(step: &Step, local: &LocalShard, context: &Context) -> bool {
             here.refuses(work.deletes()) || parts.iter().any(|part| there(part.shard, part.work.deletes()))
         }
         Step::CommitLarge { work, parts, .. } => {
-            here.refuses(work.deletes) || parts.iter().any(|part| there(part.shard, part.work.deletes))
+            here.refuses(work.adds_little())
+                || parts.iter().any(|part| there(part.shard, part.work.adds_little()))
         }
         _ => false,
     }

@@ -10,6 +10,8 @@ use haypile_storage::store::patch::is_same_place;
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Change, Effect, EncodedElements};
 
+const SMALL_BODY_MAX_BYTES: usize = 32 << 10;
+
 /// What a command on several shards, or on whole tables, does to one shard.
 pub struct ShardWork {
     pub origin: Origin,
@@ -112,11 +114,20 @@ impl Encoded {
         Encoded { body: body.into(), own, elements, slots, tables, deletes, adds, patched: None }
     }
 
+    /// Whether its body is so short that any shard which takes deletions has space for it.
+    pub(crate) fn is_small(&self) -> bool {
+        self.body.len() <= SMALL_BODY_MAX_BYTES
+    }
+
+    /// Whether a full disk takes it. A command like LPOP stores the rest of a row.
+    pub(crate) fn adds_little(&self) -> bool {
+        self.deletes || !self.adds && self.is_small()
+    }
+
     /// Its own operations, if they are on keys, and so few that one turn can commit those of all shards.
     pub fn decode_if_small(&self) -> Option<ShardWork> {
-        const BODY_MAX_BYTES: usize = 32 << 10;
         let is_small = self.own <= Knob::CommitOps.lower(COMMIT_OPS_MAX)
-            && self.body.len() <= Knob::CommitPieceBytes.lower(BODY_MAX_BYTES);
+            && self.body.len() <= Knob::CommitPieceBytes.lower(SMALL_BODY_MAX_BYTES);
         // A `ShardWork` that stores anything counts as adding data.
         (is_small && self.tables.is_empty() && (self.adds || self.deletes)).then(|| {
             let mut work = self.decode(&self.body);
@@ -153,6 +164,12 @@ impl Encoded {
 pub fn is_large(effects: &[Effect]) -> bool {
     effects.len() > Knob::CommitOps.lower(COMMIT_OPS_MAX)
         || effects.iter().map(size_bytes).sum::<usize>() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
+}
+
+/// Internal: whether a full disk takes these effects of a command that adds no data.
+#[doc(hidden)]
+pub fn is_small(effects: &[Effect]) -> bool {
+    effects.iter().map(size_bytes).sum::<usize>() <= SMALL_BODY_MAX_BYTES
 }
 
 /// The approximate size of an effect in the log.

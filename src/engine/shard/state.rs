@@ -262,7 +262,7 @@ impl Shard {
             Ok(reply) => reply,
             Err(stop) => return Err(Halted { stop, wanted: view.wanted }),
         };
-        if self.refuses(&effects, !call.command.spec.has(flag::DENYOOM)) {
+        if self.refuses(&effects, !call.command.spec.has(flag::DENYOOM) | self.changes.only_removes) {
             return Ok(Ran { reply: Reply::Error(ClientError::DISK_FULL), lsn: seen });
         }
         stats.note_look_ups(look_ups);

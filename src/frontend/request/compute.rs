@@ -155,7 +155,8 @@ impl Compute {
             assert!(works.is_empty(), "only commands on one key encode elements");
             works.push((shard, work.after(*elements)));
         }
-        works.iter_mut().for_each(|(_, work)| work.adds &= call.command.spec.has(flag::DENYOOM));
+        let adds = call.command.spec.has(flag::DENYOOM) && !changes.only_removes;
+        works.iter_mut().for_each(|(_, work)| work.adds &= adds);
         let is_block = call.command.spec.group == Group::Transactions;
         let reply = match reply {
             Reply::Noted(mut noted) => {

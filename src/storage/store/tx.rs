@@ -222,6 +222,7 @@ struct Rare {
 impl<'s> Tx<'s> {
     /// `changes` must be empty.
     pub fn new(scope: Scope, source: &'s mut dyn Source, changes: &'s mut OwnChanges) -> Tx<'s> {
+        changes.only_removes = false;
         Tx {
             scope,
             in_script: false,
@@ -239,6 +240,12 @@ impl<'s> Tx<'s> {
 
     pub fn now_ms(&self) -> u64 {
         self.scope.now_ms
+    }
+
+    /// Internal: see `OwnChanges::only_removes`.
+    #[doc(hidden)]
+    pub fn only_removes(&mut self) -> &mut bool {
+        &mut self.changes.only_removes
     }
 
     /// Internal: the answer to TIME, in microseconds. As in Redis, it stands still within a program, and two programs on

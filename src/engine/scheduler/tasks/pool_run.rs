@@ -75,14 +75,14 @@ impl PoolRun {
         // A command that has failed has no effects, whatever it has encoded.
         let elements = changes.encoded.filter(|_| !done.effects.is_empty()).unwrap_or_default();
         let origin = changes.unprepared.and_then(|of| of.origin()).filter(|_| !done.effects.is_empty());
-        let large = (elements.count > 0 || origin.is_some() || is_large(&done.effects)).then(|| {
+        // Bare effects would not tell that a script has added no data.
+        let only_removes = changes.only_removes && done.effects.iter().any(|effect| !effect.change.deletes());
+        let is_encoded = elements.count > 0 || origin.is_some() || only_removes || is_large(&done.effects);
+        let large = is_encoded.then(|| {
             let effects = std::mem::take(&mut done.effects);
-            Encoded::new(
-                origin.unwrap_or(call.command.origin()),
-                &Work { tables: &[], effects: &effects },
-                &[],
-            )
-            .after(*elements)
+            let origin = origin.unwrap_or(call.command.origin());
+            let work = Encoded::new(origin, &Work { tables: &[], effects: &effects }, &[]).after(*elements);
+            Encoded { deletes: work.deletes || only_removes, adds: work.adds && !only_removes, ..work }
         });
         Outcome { call, done, large }
     }

@@ -160,6 +160,11 @@ impl Shard {
         self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
     }
 
+    /// On a full disk: whether this many bytes fit into the space for commands that need little.
+    pub(crate) fn has_space_for_small_writes(&self, bytes: u64) -> bool {
+        self.log.has_capacity_beside_part(bytes, SPACE_FOR_SMALL_WRITES)
+    }
+
     /// Whether a primary's record of this size fits although the disk is full, and leaves space for deletions.
     pub(crate) fn fits_though_full(&self, bytes: u64) -> bool {
         self.accepted_writes() == AcceptedWrites::Deletions

@@ -33,6 +33,10 @@ pub struct OwnChanges {
     /// Internal: set by a caller that has latched the keys, and whose thread may wait.
     #[doc(hidden)]
     pub unprepared: Option<Arc<Unprepared>>,
+    /// Internal: the last command was a script or a transaction that has run no command which may take space. A full
+    /// disk then treats it like LPOP or HDEL.
+    #[doc(hidden)]
+    pub only_removes: bool,
 }
 
 /// Elements that a command has encoded as a log body itself, since as effects they would take several times the memory.

@@ -125,18 +125,29 @@ pub(super) struct Attempt {
     pub asker: Rc<OnceCell<Arc<Asker>>>,
     /// That of the transaction's records, if it is not the command's.
     pub origin: Option<Origin>,
+    /// See `OwnChanges::only_removes`.
+    pub only_removes: bool,
 }
 
 /// From the thread that runs the handler.
 enum Progress {
     Asks(Question),
-    Done(Box<(Executed, RemoteSource)>),
+    /// With `OwnChanges::only_removes`.
+    Done(Box<(Executed, RemoteSource)>, bool),
 }
 
 impl Attempt {
     pub fn new() -> Attempt {
         let (nodes, busy, asker) = Default::default();
-        Attempt { id: scope::new_id(), map: scope::map(), nodes, busy, asker, origin: None }
+        Attempt {
+            id: scope::new_id(),
+            map: scope::map(),
+            nodes,
+            busy,
+            asker,
+            origin: None,
+            only_removes: false,
+        }
     }
 
     fn node(&mut self, peer: &Arc<Peer>) -> &Remote {
@@ -200,11 +211,14 @@ impl Attempt {
         // The participants know whether their disks are full.
         let scope = with_core(|core| Scope { full: None, ..core.owner.context.scope(call.table, u32::MAX) });
         let scope = call.command.scope(scope, false);
+        let mut changes = OwnChanges::default();
         if !is_large_command(call.spans.len(), call.bytes.len()) {
             let scope = Scope { steps_max: Knob::StepsPerTurn.lower(limits::STEPS_PER_TURN_MAX), ..scope };
             let meter = with_core(|core| core.owner.context.recorders.meter_on_core(&call.call()));
-            let done = meter.run(|| call.command.execute(&mut source, scope, &call.call().args));
+            let args = call.call().args;
+            let done = meter.run(|| call.command.execute_into(None, &mut changes, &mut source, scope, &args));
             if source.failure.take().is_none() && done.reply.is_ok() {
+                self.only_removes = changes.only_removes;
                 return Ok((done, source));
             }
         }
@@ -224,14 +238,13 @@ impl Attempt {
         source.asker = Some(self.asker.get_or_init(|| asker.clone()).clone());
         let unprepared =
             (plan.exclusive && !has_earlier_peers).then(|| Unprepared::new(RemoteLog(asker.clone())));
-        let mut changes = OwnChanges::default();
         changes.unprepared.clone_from(&unprepared);
         let meter = with_core(|core| core.owner.context.recorders.meter_of_job(&call.call()));
         let job = move || {
             let args = call.call().args;
             let done = meter.run(|| call.command.execute_into(None, &mut changes, &mut source, scope, &args));
             // The attempt may have been given up.
-            if progress.send(Progress::Done(Box::new((done, source)))).is_ok() {
+            if progress.send(Progress::Done(Box::new((done, source)), changes.only_removes)).is_ok() {
                 waker.wake();
             }
             JobResult::Nothing
@@ -244,7 +257,8 @@ impl Attempt {
                     let answer = answer.await.ok_or(Failure::Unavailable)??;
                     answers.send(Ok(answer)).map_err(|_| Failure::Lost)?;
                 }
-                Progress::Done(done) => {
+                Progress::Done(done, only_removes) => {
+                    self.only_removes = only_removes;
                     self.origin = unprepared.and_then(|of| of.origin());
                     return checked(*done);
                 }

@@ -3,7 +3,7 @@
 use super::attempt::{Attempt, Plan};
 use super::commit::commit;
 use super::latches;
-use super::messages::{Failure, Key, Mode, Work, too_large, too_slow};
+use super::messages::{Failure, Key, Mode, Refused, Work, too_large, too_slow};
 use crate::conn::client::connection::ConnIndex;
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
@@ -17,7 +17,7 @@ use haypile_base::limits;
 use haypile_base::limits::distributed::{ATTEMPT_MS, BYTES_MAX, CONFLICTS_MAX};
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_base::slot::{ShardId, Slot, TableId, set};
 use haypile_commands::command::execute::Executed;
 use haypile_commands::command::{Group, flag};
 use haypile_commands::program;
@@ -227,6 +227,13 @@ async fn run(
     }
     let slots = works.values().flat_map(|work| &work.effects).map(|effect| (effect.table, effect.slot));
     let written: BTreeSet<(TableId, Slot)> = slots.collect();
+    // Its keys would stay latched while it waits for copies that cannot come.
+    let full = with_core(|core| core.node.with_full_replicas.clone());
+    if written.len() > 1
+        && full.is_some_and(|full| written.iter().any(|(table, slot)| set::holds(&full, *table, *slot)))
+    {
+        return Err(Failure::Unavailable);
+    }
     commit(attempt, works).await?;
     Ok(with_core(|core| {
         note_for_client(core, ticket, attempt, written, source.into_keys());
@@ -236,7 +243,11 @@ async fn run(
 }
 
 fn works_of(attempt: &Attempt, call: &OwnedCall, effects: Vec<Effect>) -> BTreeMap<Arc<Peer>, Work> {
-    let new = || Work { origin: attempt.origin.unwrap_or(call.command.origin()), ..Work::of(call) };
+    let new = || {
+        let work = Work::of(call);
+        let refused = if attempt.only_removes { Refused::Never } else { work.refused };
+        Work { origin: attempt.origin.unwrap_or(work.origin), refused, ..work }
+    };
     let mut works: BTreeMap<Arc<Peer>, Work> = BTreeMap::new();
     for effect in effects {
         works.entry(attempt.map.node_of(effect.table, effect.slot)).or_insert_with(new).effects.push(effect);

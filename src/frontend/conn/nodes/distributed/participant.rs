@@ -14,6 +14,7 @@ use haypile_base::limits::distributed::DECISION_KEPT_MS;
 use haypile_base::slot::ShardId;
 use haypile_base::{invariant, sometimes};
 use haypile_engine::scheduler::messages::CoreRequest;
+use haypile_engine::shard::encoded::is_small;
 use haypile_storage::store::transaction_records::{DECISION, PREPARE};
 use haypile_storage::store::tx::{Effect, Subs};
 use std::collections::BTreeMap;
@@ -162,13 +163,15 @@ impl Participant {
             let adds_to_full =
                 |effect: &Effect| !effect.change.deletes() && full.is_some_and(|full| full.has(effect.table));
             let published = &core.owner.context.published;
-            let lacks_space = |effect: &Effect| {
-                published
-                    .accepted_writes(core.node.map.shard_of(effect.slot))
-                    .refuses(effect.change.deletes())
-            };
-            if published.any_full() && work.effects.iter().any(lacks_space) {
-                return Err(ClientError::DISK_FULL);
+            if published.any_full() {
+                let adds_little = work.refused == Refused::Never && is_small(&work.effects);
+                let lacks_space = |effect: &Effect| {
+                    let accepted = published.accepted_writes(core.node.map.shard_of(effect.slot));
+                    accepted.refuses(adds_little || effect.change.deletes())
+                };
+                if work.effects.iter().any(lacks_space) {
+                    return Err(ClientError::DISK_FULL);
+                }
             }
             if work.effects.iter().any(adds_to_full) { Err(ClientError::OOM) } else { Ok(()) }
         })?;

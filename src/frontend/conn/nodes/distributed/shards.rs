@@ -174,17 +174,21 @@ pub(super) async fn commit(
     let Some(&shard) = shards.first() else { return Ok(shards) };
     let steps = with_core(|core| {
         let steps = Steps::begin(core, session);
-        let step = if is_large {
+        let work = |effects: Vec<_>| ShardWork {
+            origin,
+            operations: effects.into_iter().map(Operation::Effect).collect(),
+        };
+        // Only encoded work can tell a full disk that the rows which it stores add no data.
+        let needs_telling = !adds
+            && core.owner.context.published.any_full()
+            && works.values().any(|effects| !work(effects.clone()).deletes());
+        let step = if is_large || needs_telling {
             let works = works.into_iter().map(|(shard, effects)| (shard, (Vec::new(), effects))).collect();
             let mut works = compute::encode_works(origin, works);
             works.iter_mut().for_each(|(_, work)| work.adds &= adds);
             let (work, parts) = with_participants(works, ends);
             Step::CommitLarge { gather: steps.id, shard, work, parts }
         } else {
-            let work = |effects: Vec<_>| ShardWork {
-                origin,
-                operations: effects.into_iter().map(Operation::Effect).collect(),
-            };
             let (work, parts) =
                 with_participants(works.into_iter().map(|(shard, of)| (shard, work(of))), ends);
             Step::Commit { gather: steps.id, shard, work, parts }

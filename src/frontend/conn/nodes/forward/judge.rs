@@ -52,11 +52,9 @@ pub(crate) fn may_distribute(node: &Node, session: &Session) -> bool {
     have_all_nodes_learned && node.config.slot_forward && !is_cluster_client
 }
 
-/// A script or a transaction is refused once it has turned out to add data: see `DiskBound::has_full_replicas`. A key
-/// that gets another name is written anew.
+/// A script or a transaction is refused once it has turned out to add data: see `DiskBound::has_full_replicas`.
 fn may_add_no_data(spec: &Spec) -> bool {
-    matches!(spec.group, Group::Scripting | Group::Transactions)
-        || !spec.has(flag::DENYOOM) && !["rename", "renamenx", "move"].contains(&spec.name)
+    matches!(spec.group, Group::Scripting | Group::Transactions) || !spec.may_take_space()
 }
 
 impl Judge {
@@ -89,7 +87,10 @@ impl Judge {
         });
         let takes_deletions =
             access.lacks_copies && node.published.as_ref().is_some_and(|of| of.has_quorum_for_deletions());
-        let with_full_replicas = node.with_full_replicas.clone().filter(|_| !requires_atomic);
+        let with_full_replicas = node
+            .with_full_replicas
+            .clone()
+            .filter(|_| !requires_atomic && session.transaction.queue.is_none());
         let hash = node.hash;
         Judge {
             hash,
