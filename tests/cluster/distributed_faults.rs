@@ -364,6 +364,12 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
         is_refused(said)
     });
     assert_eq!(client.ask(&format!("MGET {a} {b}")).items(), vec![Value::bulk(taken.to_string()); 2]);
+    assert!(is_refused(client.ask(&format!("RENAME {a} {b}new"))));
+    // A script that adds no data goes on, but stops short of the space for deletions.
+    let touch = "for _, key in ipairs(KEYS) do redis.call('pexpire', key, 1e9 + ARGV[1]) end";
+    let touch = |at: usize| client.must(&args!["EVAL", touch, "2", a, format!("{b}0"), at.to_string()]);
+    let mut others = (0..2_000).map(touch).enumerate().filter(|(_, said)| *said != Value::NilBulk);
+    assert!(others.next().is_some_and(|(_, said)| is_refused(said)));
     assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }
 

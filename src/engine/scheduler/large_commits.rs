@@ -304,7 +304,8 @@ impl LargeCommit {
         match &self.of {
             // A participant record holds up later ones, including those that free space.
             CommitOf::Part { .. } => {
-                work.is_small() && shard.log_admits() || shard.has_space_beside_deletions(bytes)
+                work.is_small() && shard.log_admits() && shard.log.has_capacity_for(bytes)
+                    || shard.has_space_beside_deletions(bytes)
             }
             // Its participants could neither refuse a large record, nor log it.
             CommitOf::Home { parts, .. } if !parts.is_empty() && !work.is_small() => false,

@@ -13,7 +13,7 @@ use super::local::{LocalShard, OpenShare};
 use super::maintenance::pacer::Sizes;
 use super::messages::{ClientId, Message, MultiShardId, ParticipantWork, Step, StepDone};
 use crate::shard::changed_keys::CurrentWriter;
-use crate::shard::encoded::ShardWork;
+use crate::shard::encoded::{Encoded, ShardWork};
 use crate::shard::latch::LatchHolder;
 use crate::shard::state::{AcceptedWrites, Room, Shard, WriteKind};
 use haypile_base::config::Fsync;
@@ -90,8 +90,11 @@ fn is_refused(step: &Step, local: &LocalShard, context: &Context) -> bool {
             here.refuses(work.deletes()) || parts.iter().any(|part| there(part.shard, part.work.deletes()))
         }
         Step::CommitLarge { work, parts, .. } => {
-            here.refuses(work.adds_little())
-                || parts.iter().any(|part| there(part.shard, part.work.adds_little()))
+            let refuses = |ParticipantWork { shard, work, .. }: &ParticipantWork<Encoded>| {
+                there(*shard, work.adds_little())
+                    || !work.deletes && context.published.takes_only_deletions(*shard)
+            };
+            here.refuses(work.adds_little()) || parts.iter().any(refuses)
         }
         _ => false,
     }

@@ -55,6 +55,8 @@ pub struct Published {
     has_earlier_peers: AtomicBool,
     /// By shard: its `AcceptedWrites`. If its disk is full, clients' writes are refused, and those of a primary wait.
     accepted_writes: Box<[AtomicU8]>,
+    /// By shard: see `Shard::takes_only_deletions`.
+    takes_only_deletions: Box<[AtomicBool]>,
     /// The number of replicas that have acknowledged recently.
     good_replicas: AtomicU32,
     /// The `consensus-level` for which the next two fields were computed.
@@ -123,6 +125,7 @@ impl Published {
             loading: AtomicBool::new(false),
             incomplete: SharedIncomplete::default(),
             has_earlier_peers: AtomicBool::new(false),
+            takes_only_deletions: (0..shards).map(|_| AtomicBool::new(false)).collect(),
             accepted_writes: (0..shards).map(|_| AtomicU8::new(AcceptedWrites::Everything as u8)).collect(),
             good_replicas: AtomicU32::new(0),
             quorum_level: AtomicU32::new(0),
@@ -300,6 +303,16 @@ impl Published {
             .into_iter()
             .find(|of| *of as u8 == accepted);
         of.unwrap_or(AcceptedWrites::Nothing)
+    }
+
+    pub(crate) fn set_takes_only_deletions(&self, shard: ShardId, takes: bool) {
+        self.takes_only_deletions[usize::from(shard.0)].store(takes, Ordering::Relaxed);
+    }
+
+    /// Internal: whether a shard's full disk has no space left for commands like LPOP and EXPIRE.
+    #[doc(hidden)]
+    pub fn takes_only_deletions(&self, shard: ShardId) -> bool {
+        self.takes_only_deletions[usize::from(shard.0)].load(Ordering::Relaxed)
     }
 
     /// The disk of any shard is full.

@@ -226,6 +226,7 @@ impl Owner {
             self.resume_writes_if_possible(at);
             let shard = &self.local[at].shard;
             self.context.published.set_accepted_writes(shard.id, shard.accepted_writes());
+            self.context.published.set_takes_only_deletions(shard.id, shard.takes_only_deletions());
         }
         Ok(())
     }

@@ -166,10 +166,15 @@ pub fn is_large(effects: &[Effect]) -> bool {
         || effects.iter().map(size_bytes).sum::<usize>() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
 }
 
-/// Internal: whether a full disk takes these effects of a command that adds no data.
+/// Internal: whether a full disk can prepare these effects of a command that adds no data. They create no key, as RENAME
+/// would. And they must not become a large commit when the deletions of their prepare records join them, because a full
+/// disk would refuse that.
 #[doc(hidden)]
-pub fn is_small(effects: &[Effect]) -> bool {
-    effects.iter().map(size_bytes).sum::<usize>() <= SMALL_BODY_MAX_BYTES
+pub fn are_little(effects: &[Effect]) -> bool {
+    let creates = |effect: &Effect| matches!(effect.change, Change::Put(_)) && effect.existed != Some(true);
+    !effects.iter().any(creates)
+        && 2 * effects.len() <= Knob::CommitOps.lower(COMMIT_OPS_MAX)
+        && effects.iter().map(size_bytes).sum::<usize>() <= SMALL_BODY_MAX_BYTES
 }
 
 /// The approximate size of an effect in the log.

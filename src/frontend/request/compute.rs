@@ -89,16 +89,18 @@ impl Compute {
 
     /// `Err`: the command takes more steps than its scope allows.
     pub fn run(self) -> Result<Computed, OwnedCall> {
-        self.run_in_cluster(None, &KeyNames::new(), None)
+        self.run_in_cluster(None, &KeyNames::new(), None, false)
     }
 
     /// As `run`. A script that turns out to write slots with different replicas has no effect, and runs again as a
     /// distributed transaction. `undeclared`: the keys that are latched beside those that the command names.
+    /// `is_full`: some disk is full. Only then is a script that just removes worth the slower commit that tells so.
     pub(crate) fn run_in_cluster(
         self,
         copies: Option<&Copies>,
         undeclared: &KeyNames,
         unprepared: Option<Arc<Unprepared>>,
+        is_full: bool,
     ) -> Result<Computed, OwnedCall> {
         let fits_turn = self.fits_turn();
         let Compute { call, mut fetched, scope, map, protocol } = self;
@@ -155,7 +157,7 @@ impl Compute {
             assert!(works.is_empty(), "only commands on one key encode elements");
             works.push((shard, work.after(*elements)));
         }
-        let adds = call.command.spec.has(flag::DENYOOM) && !changes.only_removes;
+        let adds = call.command.spec.has(flag::DENYOOM) && !(is_full && changes.only_removes);
         works.iter_mut().for_each(|(_, work)| work.adds &= adds);
         let is_block = call.command.spec.group == Group::Transactions;
         let reply = match reply {

@@ -160,6 +160,11 @@ impl Shard {
         self.log_full && self.log.has_capacity_beside_part(bytes, SPACE_FOR_DELETIONS)
     }
 
+    /// Whether a full disk has used up the space for commands that need little.
+    pub(crate) fn takes_only_deletions(&self) -> bool {
+        self.log_full && !self.has_space_for_small_writes(0)
+    }
+
     /// On a full disk: whether this many bytes fit into the space for commands that need little.
     pub(crate) fn has_space_for_small_writes(&self, bytes: u64) -> bool {
         self.log.has_capacity_beside_part(bytes, SPACE_FOR_SMALL_WRITES)

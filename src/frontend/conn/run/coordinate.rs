@@ -490,9 +490,11 @@ impl Core {
                 let unprepared = (compute.scope.steps_max == u32::MAX)
                     .then(|| context.unprepared(&compute.call.call(), running.transaction.followed))
                     .flatten();
+                let is_full = context.published.any_full();
                 let run = move || Message::Computed {
                     number,
-                    computed: meter.run(|| compute.run_in_cluster(copies.as_ref(), &undeclared, unprepared)),
+                    computed: meter
+                        .run(|| compute.run_in_cluster(copies.as_ref(), &undeclared, unprepared, is_full)),
                 };
                 if fits_turn {
                     context.send(to, run());

@@ -14,7 +14,7 @@ use haypile_base::limits::distributed::DECISION_KEPT_MS;
 use haypile_base::slot::ShardId;
 use haypile_base::{invariant, sometimes};
 use haypile_engine::scheduler::messages::CoreRequest;
-use haypile_engine::shard::encoded::is_small;
+use haypile_engine::shard::encoded::are_little;
 use haypile_storage::store::transaction_records::{DECISION, PREPARE};
 use haypile_storage::store::tx::{Effect, Subs};
 use std::collections::BTreeMap;
@@ -164,10 +164,11 @@ impl Participant {
                 |effect: &Effect| !effect.change.deletes() && full.is_some_and(|full| full.has(effect.table));
             let published = &core.owner.context.published;
             if published.any_full() {
-                let adds_little = work.refused == Refused::Never && is_small(&work.effects);
+                let adds_little = work.refused == Refused::Never && are_little(&work.effects);
                 let lacks_space = |effect: &Effect| {
-                    let accepted = published.accepted_writes(core.node.map.shard_of(effect.slot));
-                    accepted.refuses(adds_little || effect.change.deletes())
+                    let shard = core.node.map.shard_of(effect.slot);
+                    let fits = adds_little && !published.takes_only_deletions(shard);
+                    published.accepted_writes(shard).refuses(fits || effect.change.deletes())
                 };
                 if work.effects.iter().any(lacks_space) {
                     return Err(ClientError::DISK_FULL);
