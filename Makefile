@@ -10,14 +10,14 @@ export HAYPILE_NODE_MODULES ?= $(CACHE)/node/node_modules
 export HAYPILE_REDIS ?= $(CACHE)/redis/bin/redis-server
 export HAYPILE_VALKEY ?= $(CACHE)/valkey/bin/valkey-server
 export HAYPILE_HELM ?= $(CACHE)/helm/bin/helm
-export PATH := $(PATH):$(HOME)/.cargo/bin
+export PATH := $(CACHE)/nodejs/bin:$(PATH):$(HOME)/.cargo/bin
 
 BUILD_PACKAGES := g++ libclang-dev libssl-dev pkg-config
 CHECK_PACKAGES := git procps redis-server redis-tools
-TEST_PACKAGES := iproute2 openssl patch groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils nodejs npm ruby-sidekiq \
+TEST_PACKAGES := iproute2 openssl patch groff-base redis-server redis-tools nutcracker etcd-server prometheus chromium python3-venv valgrind xz-utils ruby-sidekiq \
 	btrfs-progs e2fsprogs procps
 DEB_PACKAGES := binutils dpkg-dev
-LINT_PACKAGES := shellcheck python3-venv nodejs ruby
+LINT_PACKAGES := shellcheck python3-venv ruby
 TEST_PYTHON := redis==8.1.0 celery==5.7.0 django==5.2.20 django-redis==7.0.0 dramatiq==2.2.1 flask==3.1.3 flask-cors==6.0.5 \
 	kubernetes-validate==1.37.0 moto==5.2.7 packaging==26.3 rq==3.1.0
 LINT_PYTHON := ruff==0.17.8 mypy==2.5.0
@@ -32,8 +32,8 @@ TESTING = HAYPILE_KNOBS='' HAYPILE_BIN=$(or $(HAYPILE_BIN),$(1))
 # Where the system has no Redis, the first stage takes that of conda-forge, which needs no root.
 ANY_REDIS := PATH="$$PATH:$(dir $(HAYPILE_REDIS))"
 
-.PHONY: setup program serve cluster build deb lint oldest-rust check test second-stage loom test-long stress sim yardstick fuzz
-.PHONY: lint-tools check-tools test-tools deb-tools
+.PHONY: setup program serve cluster build deb lint library check test second-stage loom test-long stress sim yardstick fuzz
+.PHONY: node-tools lint-tools check-tools test-tools deb-tools
 
 .DEFAULT_GOAL := build
 
@@ -77,9 +77,9 @@ lint: setup lint-tools
 	@.ci/scripts $(CACHE)/venv/bin
 	@cargo clippy --workspace --all-targets -- -D warnings
 
-# That the oldest promised Rust compiles the programs, and that the library has not grown.
-oldest-rust: setup
-	@.ci/oldest-rust $(CACHE)
+# That the library has not grown.
+library: setup
+	@.ci/library/run
 
 # The first stage of the tests (.config/nextest.toml): the dev build, and no root.
 check: setup check-tools
@@ -119,7 +119,6 @@ loom:
 test-long: build test-tools deb-tools
 	@.ci/packages systemd
 	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) -E '$(call SLOW,1)'
-	@.ci/oldest-rust $(CACHE) --all-targets
 	@HAYPILE_SIMULATED=yes $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile long --run-ignored only
 	@HAYPILE_IO_BACKEND=epoll $(call TESTING,$(OPTIMISED)) $(NEXTEST) \
 		-E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
@@ -168,7 +167,11 @@ dist-tools:
 rust-tools:
 	@rustup component add clippy rustfmt
 
-lint-tools:
+# Debian's Node.js is too old.
+node-tools:
+	@node -e 'process.exit(Number(parseInt(process.versions.node) < 26))' 2>/dev/null || .ci/conda $(CACHE)/nodejs nodejs=26
+
+lint-tools: node-tools
 	@.ci/packages $(LINT_PACKAGES)
 	@.ci/python $(CACHE)/venv $(TEST_PYTHON) $(LINT_PYTHON)
 
@@ -182,7 +185,7 @@ check-tools:
 	@.ci/conda $(CACHE)/valkey valkey-server=9.1
 	@$(ANY_REDIS) .ci/packages $(CHECK_PACKAGES)
 
-test-tools: check-tools
+test-tools: check-tools node-tools
 	@.ci/packages $(TEST_PACKAGES)
 	@.ci/python $(CACHE)/venv $(TEST_PYTHON)
 	@.ci/node $(CACHE)/node tests/clients/package.json

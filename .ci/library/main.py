@@ -17,7 +17,7 @@ NEXT = RELEASES / "library-next.rs"
 ADVICE = """
 The library would have to keep these for ever. Make them private. If another crate needs a method, a field or a
 variant, give it #[doc(hidden)] and a comment that begins with "Internal". If they are meant for users, or implement a
-trait: UPDATE_EXPECT=1 make oldest-rust"""
+trait: UPDATE_EXPECT=1 make library"""
 
 
 def main() -> int:

@@ -26,7 +26,7 @@ jobs:
     timeout-minutes: 330
     container:
       # The compiler of tuning/branches, on the oldest Debian for which the packages are made.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests need namespaces, loop devices and io_uring, and a temporary directory that is no overlay.
       options: --privileged --init --volume /tmp
     env:

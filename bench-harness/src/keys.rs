@@ -1,7 +1,7 @@
 //! Chooses the keys of operations. Knows numbers, not names or commands.
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution as _, Zipf};
 use std::cell::Cell;
@@ -107,7 +107,7 @@ impl Keys {
 /// A step that reaches every key, because it has no divisor in common with their number. Near the golden section,
 /// any stretch of a pass covers the key space evenly.
 fn stride(keys: u64) -> u64 {
-    let mut stride = (keys as f64 / 1.618_034) as u64;
+    let mut stride = (keys as f64 / std::f64::consts::GOLDEN_RATIO) as u64;
     while common_divisor(stride, keys) != 1 {
         stride += 1;
     }

@@ -108,7 +108,10 @@ fn cluster_nodes(reply: &[u8], asked: &Server) -> Option<Vec<Node>> {
         let port = text(3)?.parse().ok()?;
         match nodes.iter_mut().find(|node| node.server.host == host && node.server.port == port) {
             Some(node) => node.slots.push(low..=high),
-            None => nodes.push(Node { server: asked.beside(host, port), slots: vec![low..=high] }),
+            None => nodes.push(Node {
+                server: asked.beside(host, port),
+                slots: std::iter::once(low..=high).collect(),
+            }),
         }
         at += range.length;
     }

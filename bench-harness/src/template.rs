@@ -2,7 +2,7 @@
 
 use crate::keys::Keys;
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use std::ops::RangeInclusive;
 
 /// Placeholder for the digits of a newly drawn key (as in redis-benchmark).

@@ -111,7 +111,7 @@ impl Running {
             return shared.pipeline;
         }
         let left =
-            shared.left.fetch_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(batch)));
+            shared.left.try_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(batch)));
         left.map_or(0, |left| left.min(batch) as u32)
     }
 
@@ -129,7 +129,7 @@ impl Running {
             let templates = if variants.len() == 1 {
                 &variants[0]
             } else {
-                &variants[rand::Rng::random_range(rng, 0..variants.len())]
+                &variants[rand::RngExt::random_range(rng, 0..variants.len())]
             };
             for (place, template) in templates.iter().enumerate() {
                 template.write(out, &shared.filling, keys, rng, &mut self.key, &accepts);

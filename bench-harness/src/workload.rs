@@ -2,7 +2,7 @@
 
 use crate::keys::Distribution;
 use crate::template::{self, Expect, Template};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// An operation of a workload, which is counted and timed as a whole.

@@ -13,7 +13,7 @@ use haypile_base::slot::assignment::{Assignment, Peer, Role};
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::term::TERM_CHANCE_BITS;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

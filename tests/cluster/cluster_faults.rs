@@ -12,7 +12,7 @@ use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk, take_writes};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::Command;

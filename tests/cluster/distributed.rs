@@ -185,8 +185,7 @@ fn fifty_clients_that_fight_over_ten_keys_all_make_progress() {
     let fight = |number: usize| {
         let (mut client, mut longest) = (cluster.nodes[number % 3].client(), Duration::ZERO);
         for _ in 0..ROUNDS {
-            let (three, began) =
-                (keys.choose_multiple(&mut rand::rng(), 3).collect::<Vec<_>>(), Instant::now());
+            let (three, began) = (keys.sample(&mut rand::rng(), 3).collect::<Vec<_>>(), Instant::now());
             let said = match number % 2 {
                 0 => exec(&mut client, &three.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>()),
                 // It declares no key, so it takes them in any order.

@@ -6,7 +6,7 @@ use haypile_tests::nodes::registry::{Registry, etcd_and_three};
 use haypile_tests::nodes::{eventually, pk};
 use haypile_tests::{args, nodes};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::fs;
 use std::io::Write;
 use std::ops::Range;

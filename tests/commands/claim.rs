@@ -2,7 +2,7 @@
 
 use crate::json::shown;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::{Duration, Instant};
 
 /// A reply in which the idle time of each entry only says whether it is 0.

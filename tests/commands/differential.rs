@@ -11,7 +11,7 @@ use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::eventually;
 use haypile_tests::pair::{CONNECTIONS, Pair, compare};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::{Duration, Instant};
 
 /// Limits for reducing a difference: number of replays, and time.

@@ -2,7 +2,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value as Json, json};
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::{eventually, is_up, replicate};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@
 
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

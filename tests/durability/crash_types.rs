@@ -8,7 +8,7 @@
 use haypile_tests::args;
 use haypile_tests::collections::{Answer, Blob, Commands, Model, Value, is_alike, read_all};
 use haypile_tests::harness::{Client, Options, Server, Value as Reply, render};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};

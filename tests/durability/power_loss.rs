@@ -11,7 +11,7 @@ use haypile_tests::nodes::{
     assert_same, caught_up, eventually, info, info_text, replicate, restart_as_configured,
 };
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};

@@ -3,7 +3,7 @@
 use haypile_tests::harness::{Client, Options, Server, Value, pretended};
 use haypile_tests::nodes::eventually;
 use haypile_tests::{args, nodes};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -5,7 +5,7 @@ use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::{assert_same, caught_up, eventually, replicate};
 use haypile_tests::{args, nodes};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

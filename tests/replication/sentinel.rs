@@ -9,7 +9,7 @@ use haypile_tests::nodes::{
     assert_same, caught_up, eventually, info, is_up, patiently, replicate, restart_as_configured,
 };
 use haypile_tests::{args, nodes};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

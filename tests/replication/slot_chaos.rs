@@ -5,7 +5,7 @@ use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::pk;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -8,8 +8,7 @@ const PRELUDE: &str =
     r#"cd /dev/shm; order() { printf %s "$*" > /dev/sim; }; on() { SIM_MACHINE=$1 bash -c "$2"; }"#;
 
 fn simulate(seed: u64, script: &str) -> (String, String) {
-    let mut command =
-        Command::new(std::env::current_exe().expect("Linux tells it").with_file_name("../haypile-sim"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_haypile-sim"));
     let output = command
         .args([&seed.to_string(), "bash", "-c", &format!("{PRELUDE}; {script}")])
         .output()

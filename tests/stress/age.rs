@@ -8,7 +8,7 @@ use crate::route::{Connection, Route};
 use haypile_tests::args;
 use haypile_tests::nodes::cluster::tool;
 use haypile_tests::nodes::eventually;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

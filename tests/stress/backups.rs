@@ -71,7 +71,7 @@ pub fn check(first: &Server, url: &str, route: &Route, has_cache: bool) {
     moments.dedup();
     eprintln!("{} backups, {} moments", of_backups.len(), moments.len());
     for (place, all) in [(&backups, of_backups), (&archive, moments)] {
-        for at in all.choose_multiple(&mut rand::rng(), RESTORED_MAX) {
+        for at in all.sample(&mut rand::rng(), RESTORED_MAX) {
             let found = restored(url, route, &format!("{place} --at {at}"));
             // The cache may have been served while table 0 was not.
             if has_cache && found.as_ref().is_err_and(|said| said.contains("lacks the table 0")) {

@@ -8,7 +8,7 @@ use crate::route::ask;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Server};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};

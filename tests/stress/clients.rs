@@ -9,7 +9,7 @@ use haypile_tests::args;
 use haypile_tests::filling::noise;
 use haypile_tests::harness::Value;
 use haypile_tests::nodes::eventually;
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::weighted::WeightedIndex;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeSet;
@@ -432,7 +432,7 @@ impl Worker {
     }
 
     fn use_sets(&mut self) -> io::Result<()> {
-        let sets: Vec<&str> = SETS.choose_multiple(&mut rand::rng(), 2).copied().collect();
+        let sets: Vec<&str> = SETS.sample(&mut rand::rng(), 2).copied().collect();
         match self.connection().route.is_atomic {
             false => Ok(()),
             true if rand::random_bool(0.75) => self

@@ -6,7 +6,7 @@ use haypile_tests::args;
 use haypile_tests::generator::rules::Rule;
 use haypile_tests::generator::{Generator, Step};
 use haypile_tests::pair::CONNECTIONS;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -59,7 +59,7 @@ fn pipeline(generator: &mut Generator, uses_tables: bool) -> Vec<Step> {
     }
     if has_one_key && rng.random() {
         let count = rng.random_range(1..=3);
-        let names: Vec<_> = steps.choose_multiple(rng, count).map(|step| step.args[0].clone()).collect();
+        let names: Vec<_> = steps.sample(rng, count).map(|step| step.args[0].clone()).collect();
         steps.retain(|step| names.iter().any(|name| name.eq_ignore_ascii_case(&step.args[0])));
     }
     if uses_tables || rng.random_bool(0.2) {
@@ -94,7 +94,7 @@ fn repetitions(steps: &[Step], uses_tables: bool, rng: &mut StdRng) -> Vec<Step>
     };
     let step = |line: &str| Step::new(steps[0].connection, line.split(' ').map(Vec::from).collect());
     let count = rng.random_range(2..=5);
-    let mut few: Vec<Step> = steps.choose_multiple(rng, count).filter(can_repeat).cloned().collect();
+    let mut few: Vec<Step> = steps.sample(rng, count).filter(can_repeat).cloned().collect();
     let of_tables = ["SELECT 0", "SELECT 1", "SWAPDB 0 1", "SWAPDB 1 2", "FLUSHDB"];
     few.extend(of_tables.into_iter().filter(|_| uses_tables && rng.random_bool(0.6)).map(step));
     let (transactions, mut all) = (*[0.0, 0.5].choose(rng).unwrap(), Vec::new());

@@ -6,7 +6,7 @@ use crate::route::ask;
 use haypile_tests::harness::Server;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;

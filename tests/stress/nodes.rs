@@ -183,7 +183,7 @@ impl Nodes {
         std::mem::swap(&mut self.pair.ours.server, &mut self.replicas[0]);
         let port = self.primary().port();
         configure(&mut self.pair.ours.server, None);
-        configure(&mut self.replicas[0], Some(port).filter(|_| !self.is_split));
+        configure(&mut self.replicas[0], (!self.is_split).then_some(port));
         self.reconnect();
     }
 }

@@ -5,7 +5,7 @@ use crate::{age, bad_nodes, commands, promises, route};
 use haypile_tests::harness::haypile_binary;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::process::Command;
 
 /// Lower seeds damage no files, and have neither bad nodes nor aged clusters.
@@ -172,7 +172,7 @@ fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
         case.settings.push("cache".into());
     } else {
         let count = rng.random_range(0..=2);
-        let mut kinds: Vec<&str> = bad_nodes::KINDS.choose_multiple(rng, count).copied().collect();
+        let mut kinds: Vec<&str> = bad_nodes::KINDS.sample(rng, count).copied().collect();
         // Only these promise to lose nothing through a stale node.
         let is_safe = case.has("--cluster-consistency=majority") && promises::copies(case) == 3;
         if is_safe && !kinds.iter().any(|kind| bad_nodes::STALE.contains(kind)) {
@@ -514,7 +514,7 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
         let count = rng.random_range(1..=3);
         let crash = ["kill", "power-cut", "aim", ""].choose(rng).unwrap().split_whitespace();
         let kinds: Vec<&str> =
-            all.choose_multiple(rng, count).copied().chain(always.split_whitespace()).chain(crash).collect();
+            all.sample(rng, count).copied().chain(always.split_whitespace()).chain(crash).collect();
         let mut now = 0;
         for (at, fault) in episode(&kinds, case.nodes.len(), rng) {
             case.events.extend((at > now).then(|| Event::Fault(Fault::Wait(at - now))));

@@ -30,8 +30,8 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in the repository")
 }
 
-/// The folder in which cargo puts programs, such as `target/debug`. Test programs are in its `deps`.
+/// The folder in which cargo puts programs, such as `target/debug`. Test programs are in its `build/PACKAGE/HASH/out`.
 pub fn programs_dir() -> PathBuf {
     let test = std::env::current_exe().expect("Linux tells it");
-    test.ancestors().nth(2).expect("the test is in a target directory").to_owned()
+    test.ancestors().nth(5).expect("the test is in a target directory").to_owned()
 }

@@ -1,16 +1,15 @@
 //! Building on other people's machines.
 //!
-//! Looks for: asking for what is installed already, going on without what is missing, source that needs a newer Rust than
-//! is promised, and a checkout that runs the program of another.
+//! Looks for: asking for what is installed already, going on without what is missing, a library that has grown by
+//! accident, and a checkout that runs the program of another.
 
-use haypile_tests::harness::place;
 use haypile_tests::old::succeeds;
 use haypile_tests::repository;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-/// The exit status of `.ci/oldest-rust` where it cannot install that.
+/// The exit status of `.ci/library/run` with a Rust whose documentation it cannot read.
 const NO_RUST: i32 = 2;
 
 /// Whether `.ci/packages` succeeds, and what it says, where the PATH has `xz` and a compiler but no package manager.
@@ -38,10 +37,10 @@ fn only_what_is_missing_is_asked_for() {
 }
 
 #[test]
-fn the_oldest_rust_compiles_the_programs_and_the_library_has_not_grown() {
+fn the_library_has_not_grown() {
     let mut command = Command::new("chrt");
     // Merely nice, it would take time from the compactions of other tests' servers.
-    command.args(["--idle", "0"]).arg(repository().join(".ci/oldest-rust")).arg(place("HAYPILE_CACHE", ""));
+    command.args(["--idle", "0"]).arg(repository().join(".ci/library/run"));
     // The library grows only on purpose, and not when the manual is written anew.
     let output = command.env_remove("UPDATE_EXPECT").output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);

@@ -8,6 +8,8 @@ use fastrand::Rng;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
+// Its features make jemalloc the `malloc` of unit tests too, so that their memory is counted.
+use tikv_jemallocator as _;
 
 const EACH: u64 = 5_000;
 /// Unoptimised, and on a busy machine.
@@ -22,7 +24,9 @@ fn number(name: &str, default: u64) -> u64 {
 
 /// What this thread has ever allocated.
 fn allocated() -> u64 {
-    tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts it").get()
+    let counter = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts it");
+    // SAFETY: jemalloc has just returned this thread's counter, which lives until the thread ends.
+    unsafe { counter.get() }
 }
 
 /// Calls `read` with damaged copies of valid inputs.

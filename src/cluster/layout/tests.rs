@@ -7,7 +7,7 @@ use crate::map::{AddedTable, ChangedGroups, FIRST, UnknownFields};
 use haypile_base::slot::Slot;
 use haypile_base::term::TERM_CHANCE_BITS;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const SLOTS: u16 = 6;
 

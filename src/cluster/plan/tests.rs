@@ -6,7 +6,7 @@ use crate::placement::Node;
 use crate::requests::PlacementRequests;
 use crate::space::{Sizes, Space};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 const SLOTS: u16 = 9;

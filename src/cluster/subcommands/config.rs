@@ -60,7 +60,7 @@ pub fn run(what: ConfigCommand) -> Result<ExitCode, String> {
             if words.is_empty() || !words.len().is_multiple_of(2) {
                 return Err("give a name and a value for each parameter, such as `timeout 300`".into());
             }
-            let pairs = words.chunks_exact(2).map(|pair| normalized(&pair[0], &pair[1]));
+            let pairs = words.as_chunks().0.iter().map(|[name, value]| normalized(name, value));
             let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
             let nodes = Nodes::read(of)?;
             all_take_settings(&nodes.found, "the cluster's parameters")?;
@@ -184,7 +184,8 @@ impl Nodes {
             });
             match reply {
                 Ok(reply) => {
-                    let pairs = reply.items().chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text()));
+                    let pairs =
+                        reply.items().as_chunks().0.iter().map(|[name, value]| (name.text(), value.text()));
                     answers.insert(address.clone(), pairs.collect());
                 }
                 Err(why) => println!("{address} does not answer: {why}"),

@@ -307,7 +307,7 @@ impl<'a> Matcher<'a> {
         let set = &self.pattern[p + 1..next - 1];
         let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
         let here = self.text.get(s).copied().unwrap_or(0);
-        Ok(Some(next).filter(|_| !in_set(before, set) && in_set(here, set)))
+        Ok((!in_set(before, set) && in_set(here, set)).then_some(next))
     }
 
     /// `%1` and so on: the same text as that of the capture.

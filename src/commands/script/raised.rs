@@ -116,7 +116,7 @@ pub fn running_at(lua: &Lua) -> Option<SourceLine> {
         let source = frame.source();
         let is_script = source.what != "C" && source.source.as_deref() != Some("=environment");
         let line = frame.current_line()?;
-        Some((source.source?.into_owned(), line as i64)).filter(|_| is_script)
+        is_script.then_some((source.source?.into_owned(), line as i64))
     };
     (0..).map_while(|level| lua.inspect_stack(level, place)).flatten().next()
 }

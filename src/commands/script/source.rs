@@ -23,12 +23,11 @@ impl Sha {
             _ => None,
         };
         let mut sha = [0; 20];
-        let pairs = text.chunks_exact(2);
         if text.len() != 40 {
             return None;
         }
-        for (byte, pair) in sha.iter_mut().zip(pairs) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        for (byte, &[high, low]) in sha.iter_mut().zip(text.as_chunks().0) {
+            *byte = digit(high)? << 4 | digit(low)?;
         }
         Some(Sha(sha))
     }
@@ -38,8 +37,8 @@ impl std::fmt::Display for Sha {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let digit = |bits: u8| b"0123456789abcdef"[usize::from(bits)];
         let mut digits = [0; 40];
-        for (two, byte) in digits.chunks_exact_mut(2).zip(self.0) {
-            two.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        for (two, byte) in digits.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *two = [digit(byte >> 4), digit(byte & 15)];
         }
         f.write_str(std::str::from_utf8(&digits).expect("they are ASCII"))
     }

@@ -117,7 +117,9 @@ impl HyperLogLog {
     fn store_dense(&mut self, registers: &Registers) {
         self.0.resize(DENSE_BYTES, 0);
         self.0[ENCODING_AT] = 0;
-        for (three, four) in self.0[HEAD_BYTES..].chunks_exact_mut(3).zip(registers.0.chunks_exact(4)) {
+        for (three, four) in
+            self.0[HEAD_BYTES..].as_chunks_mut::<3>().0.iter_mut().zip(registers.0.as_chunks::<4>().0)
+        {
             let word = four.iter().rev().fold(0, |word, value| word << 6 | u32::from(*value));
             three.copy_from_slice(&word.to_le_bytes()[..3]);
         }

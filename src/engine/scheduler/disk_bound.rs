@@ -273,7 +273,7 @@ impl DiskBound {
             flags.set(*of, now.contains_key(of));
             flags.far_over.into_iter().for_each(|far_over| far_over.set(*of, now.get(of) == Some(&true)));
         }
-        self.full = Some(flags).filter(|_| !now.is_empty());
+        self.full = (!now.is_empty()).then_some(flags);
     }
 }
 

@@ -1,8 +1,7 @@
 //! A cache that knows its true memory, and grows and shrinks as the budget says (`cache_budget.rs`).
 //!
-//! `quick_cache` keeps entries in a slab of *slots*, together with *ghosts*, which are the hashes of evicted keys.
-//! Neither the slab nor the hash table ever shrinks. So both are counted, and the only way to free them is to replace
-//! the cache with an empty one.
+//! `quick_cache` keeps entries in a slab of *slots*. Neither the slab nor the hash table ever shrinks. So both are
+//! counted, and the only way to free them is to replace the cache with an empty one.
 
 use super::cache_budget::{Budgeted, Lookups, Total};
 use super::heap::HeapBytes;
@@ -21,9 +20,9 @@ const REHASHED_MAX_SLOTS: u64 = 32 << 10;
 /// share. A cache is replaced before the share has fallen by more than this.
 const ROUNDED_OFF_MAX: f64 = 0.25;
 
-/// A key, a value, the entry's state and two links.
+/// A key, its hash, a value, the entry's state and two links.
 const fn slot_bytes<K, V>() -> u64 {
-    (size_of::<K>() + size_of::<V>() + 16) as u64
+    (size_of::<K>() + size_of::<V>() + 24) as u64
 }
 
 /// An entry pays for an eighth more than its slot, so that a cache can give up that much without being replaced.
@@ -65,10 +64,6 @@ pub struct BudgetedCache<K, V> {
     pub lookups: Lookups,
     total: Total,
     may_grow: bool,
-    /// There is one ghost for this much capacity.
-    bytes_per_ghost: u64,
-    /// The limit that `entries` has for its ghosts.
-    ghosts: u64,
     reserved_slots: u64,
     rounded_off: f64,
 }
@@ -78,20 +73,12 @@ where
     K: Eq + Hash + HeapBytes + Send + 'static,
     V: HeapBytes + Send + 'static,
 {
-    /// `bytes_per_ghost` should be the size of a few typical entries.
-    pub fn new(total: Total, bytes_per_ghost: u64) -> Self {
-        let capacity = min_capacity(total);
-        let ghosts = capacity / bytes_per_ghost;
-        // `quick_cache` keeps a ghost for every other entry that it is told to expect.
-        let entries =
-            Cache::with(2 * ghosts as usize, capacity, Weigh, RandomState::default(), FreeElsewhere);
+    pub fn new(total: Total) -> Self {
         BudgetedCache {
-            entries,
+            entries: Cache::with(min_capacity(total), Weigh, RandomState::default(), FreeElsewhere),
             lookups: Lookups::default(),
             total,
             may_grow: true,
-            bytes_per_ghost,
-            ghosts,
             reserved_slots: UNRESERVED_SLOTS,
             rounded_off: 0.0,
         }
@@ -144,28 +131,20 @@ where
             return;
         }
         let (peak, average) = (self.total.peak_bytes, self.entries.weight() / self.entries.len() as u64);
-        let expected = (peak / average + peak / self.bytes_per_ghost).max(slots);
+        let expected = (peak / average).max(slots);
         // The table has a power of two of buckets. A quarter of them stay empty, and the estimate may be too low.
         self.reserved_slots = (expected * 5 / 3).next_power_of_two() / 4 * 3;
         self.entries.reserve((self.reserved_slots - slots) as usize);
     }
 
-    fn resize(&mut self, mut capacity: u64) {
-        let old = self.entries.capacity();
-        // `quick_cache` scales the number of ghosts with the capacity and rounds it down, so after many changes there
-        // would be none. Where possible, the capacity is chosen so that nothing is lost by rounding.
-        let ghosts = (u128::from(capacity) * u128::from(self.ghosts) / u128::from(old)) as u64;
-        if ghosts > 0 && ghosts.abs_diff(self.ghosts) >= 2 {
-            capacity = (u128::from(ghosts) * u128::from(old) / u128::from(self.ghosts)) as u64 + 1;
-        }
-        self.ghosts = ghosts;
+    fn resize(&mut self, capacity: u64) {
         self.rounded_off += 1.0 / capacity as f64;
         self.entries.set_capacity(capacity);
     }
 
     fn replace(&mut self) {
         let is_large = self.bytes() >= reaper::WORTH_BYTES as u64;
-        let empty = BudgetedCache { lookups: self.lookups, ..Self::new(self.total, self.bytes_per_ghost) };
+        let empty = BudgetedCache { lookups: self.lookups, ..Self::new(self.total) };
         let old = std::mem::replace(self, empty);
         if is_large {
             reaper::free(old.entries);
@@ -173,7 +152,7 @@ where
     }
 }
 
-/// Half of the floor, so that a cache of this capacity stays below the floor with its table and its ghosts.
+/// Half of the floor, so that a cache of this capacity stays below the floor with its table.
 fn min_capacity(total: Total) -> u64 {
     (total.floor_bytes() / 2).max(1)
 }
@@ -186,9 +165,7 @@ where
     fn bytes(&self) -> u64 {
         let (used, weight) = (self.entries.memory_used(), self.entries.weight());
         let charged = self.entries.len() as u64 * charged_bytes::<K, V>();
-        // Ghosts appear only once the cache is full, when it is too late to find memory for them.
-        let ghosts = weight / self.bytes_per_ghost * slot_bytes::<K, V>();
-        weight - charged + (charged + ghosts).max(used.entries as u64) + used.map as u64
+        weight - charged + charged.max(used.entries as u64) + (used.map + used.ghosts) as u64
     }
 
     fn take_lookups(&mut self) -> Lookups {
@@ -197,10 +174,9 @@ where
 
     fn shrink(&mut self, bytes: u64) {
         let (before, weight) = (self.bytes(), self.entries.weight());
-        // `resize` may add one byte.
-        self.resize(weight.saturating_sub(bytes.max(2)).max(min_capacity(self.total)));
+        self.resize(weight.saturating_sub(bytes.max(1)).max(min_capacity(self.total)));
         // Evicting no longer helps if the cache is at its floor, or if its memory is nearly all in the slab.
-        if before - self.bytes() <= (weight - self.entries.weight()) / 8 {
+        if before.saturating_sub(self.bytes()) <= (weight - self.entries.weight()) / 8 {
             self.replace();
         }
     }
@@ -217,7 +193,7 @@ mod tests {
 
     #[test]
     fn it_takes_entries_however_often_it_was_resized() {
-        let mut cache = BudgetedCache::new(Total::new(1 << 20), 2048);
+        let mut cache = BudgetedCache::new(Total::new(1 << 20));
         (0..100_000).for_each(|turn| cache.resize(10_000 + turn * 7_919 % 5_000));
         cache.insert(Bytes::new(), Bytes::from(vec![0; 1_000]));
         assert_eq!(cache.entries.len(), 1);

@@ -207,7 +207,7 @@ mod tests {
 
     impl Shard {
         fn new(bytes: u64) -> Shard {
-            let caches = std::array::from_fn(|_| BudgetedCache::new(Total::new(bytes), 2048));
+            let caches = std::array::from_fn(|_| BudgetedCache::new(Total::new(bytes)));
             Shard { budget: CacheBudget::new(bytes), caches, random: fastrand::Rng::with_seed(1) }
         }
 

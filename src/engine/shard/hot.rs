@@ -164,7 +164,6 @@ pub struct Hot {
     pub(crate) uses: Option<Box<KeyUses>>,
 }
 
-const BYTES_PER_GHOST: u64 = 2 << 10;
 const KEPT_ROW_MAX_BYTES: usize = 4 << 10;
 const KEPT_NAME_MAX_BYTES: usize = 128;
 
@@ -174,7 +173,7 @@ impl Hot {
         let max_bytes = Knob::CacheBytes.lower(max_bytes);
         let budget = CacheBudget::new(max_bytes);
         Hot {
-            rows: BudgetedCache::new(budget.total(), BYTES_PER_GHOST),
+            rows: BudgetedCache::new(budget.total()),
             elements: HotElements::new(max_bytes),
             budget,
             memtable: Memtable::default(),
@@ -448,10 +447,7 @@ impl Hot {
     pub(crate) fn forget_cached(&mut self) {
         self.in_use = Default::default();
         self.forget_elements();
-        reaper::free(std::mem::replace(
-            &mut self.rows,
-            BudgetedCache::new(self.budget.total(), BYTES_PER_GHOST),
-        ));
+        reaper::free(std::mem::replace(&mut self.rows, BudgetedCache::new(self.budget.total())));
     }
 
     /// Forgets what was written to generations that no slot uses any more.

@@ -68,11 +68,11 @@ impl HotElements {
     pub fn new(max_bytes: u64) -> HotElements {
         let total = Total::new(max_bytes);
         HotElements {
-            elements: BudgetedCache::new(total, 2 << 10),
+            elements: BudgetedCache::new(total),
             tags: [false; 256],
-            indexes: BudgetedCache::new(total, 4 << 10),
-            runs: BudgetedCache::new(total, 8 << 10),
-            sorted_sets: BudgetedCache::new(total, 16 << 10),
+            indexes: BudgetedCache::new(total),
+            runs: BudgetedCache::new(total),
+            sorted_sets: BudgetedCache::new(total),
             member_bytes: 2 * MEMBER_MIN_BYTES,
             refused: 0,
         }

@@ -114,7 +114,7 @@ fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
         return Err(ClientError::SYNTAX);
     }
     let words: Vec<_> = args.iter(2).collect();
-    let pairs: Vec<_> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let pairs: Vec<_> = words.as_chunks().0.iter().map(|&[name, value]| (name, value)).collect();
     if !shared::is_in_cluster(ctx) || !pairs.iter().any(|(name, _)| is_shared(name)) {
         change(ctx.node, &pairs)?;
         let node = ctx.node.map.own().map(|own| format!(" at {own}")).unwrap_or_default();

@@ -120,8 +120,8 @@ fn cluster_parameters(args: &Args<'_>) -> Result<BTreeMap<String, Option<String>
     }
     let refused = |why: String| ClientError::new(format!("ERR {}", why.replace(['\r', '\n'], " ")));
     let mut all = BTreeMap::new();
-    for pair in words.chunks_exact(2) {
-        let (key, value) = normalized(pair[0], pair[1]).map_err(refused)?;
+    for [name, value] in words.as_chunks().0 {
+        let (key, value) = normalized(name, value).map_err(refused)?;
         if all.insert(key.clone(), Some(value)).is_some() {
             return Err(refused(format!("{key} is given twice")));
         }

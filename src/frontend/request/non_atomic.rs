@@ -29,7 +29,7 @@ impl NonAtomicWrites {
     pub fn note(&self, command: &str) {
         let (count, now_ms) = (self.count.fetch_add(1, Relaxed) + 1, steady_ms());
         let postpone = |due_ms| (due_ms <= now_ms).then_some(now_ms + NON_ATOMIC_LOG_MS);
-        if self.next_log_ms.fetch_update(Relaxed, Relaxed, postpone).is_ok() {
+        if self.next_log_ms.try_update(Relaxed, Relaxed, postpone).is_ok() {
             tracing::warn!(
                 command,
                 count,

@@ -33,7 +33,7 @@ pub struct Mounts {
 impl Mounts {
     pub fn of_service(config: &Config) -> Option<Mounts> {
         let absolute = |path: &PathBuf| path::absolute(path).unwrap_or_else(|_| path.clone());
-        let log = Some(PathBuf::from(&config.logfile)).filter(|_| !config.logfile.is_empty());
+        let log = (!config.logfile.is_empty()).then(|| PathBuf::from(&config.logfile));
         Some(Mounts {
             file: std::env::var_os(VARIABLE).filter(|file| !file.is_empty())?.into(),
             data_dir: config.data_dir.clone(),

@@ -5,7 +5,7 @@
 
 use super::disk::{Disk, DiskFile};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};

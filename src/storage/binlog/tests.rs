@@ -5,7 +5,7 @@ use super::sim::SimDisk;
 use super::*;
 use haypile_base::slot::{Slot, TableId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

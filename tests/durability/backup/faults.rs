@@ -6,7 +6,7 @@ use super::store::{Fault, Request, Store};
 use super::*;
 use haypile_tests::harness;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::process::Stdio;

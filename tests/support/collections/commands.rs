@@ -10,7 +10,7 @@ use super::{Blob, Data, Model};
 use crate::args;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Keys of any type; the last one is for large collections.
@@ -172,7 +172,7 @@ impl Commands {
             _ => {
                 let there: Vec<&Blob> = model.keys.keys().filter(|key| key.starts_with(b"key:")).collect();
                 let mut args = args!["DEL", key];
-                args.extend(there.choose_multiple(&mut self.random, 2).map(|key| key.to_vec()));
+                args.extend(there.sample(&mut self.random, 2).map(|key| key.to_vec()));
                 args
             }
         }

@@ -6,7 +6,7 @@ use super::streams::{Group, Id, Pending, Stream};
 use super::{Blob, Data, Field, Value};
 use crate::args;
 use crate::harness::{Client, Value as Reply, render};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -6,7 +6,7 @@
 //! repetitions, which is sometimes wrong. `{ a ; b ; c }` are options: some of them, in any order.
 
 use super::{Generator, Words};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 /// The relative frequency of a command in its family, and its grammar.

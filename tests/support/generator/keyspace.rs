@@ -2,7 +2,7 @@
 
 use super::words::{PATTERNS, words};
 use super::{Generator, Step, Words};
-use rand::Rng;
+use rand::RngExt;
 
 impl Generator {
     /// A command that works on keys of any type.

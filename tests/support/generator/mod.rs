@@ -23,7 +23,7 @@ mod zset;
 
 pub use dump::{OURS, THEIRS};
 use grammar::Line;
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

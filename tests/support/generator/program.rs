@@ -3,7 +3,7 @@
 use super::rules::Rule;
 use super::words::words;
 use super::{Generator, Step, Words};
-use rand::Rng;
+use rand::RngExt;
 
 /// Scripts that run the command in their arguments. They answer what it answers, or more.
 const SCRIPTS: &[&str] = &[

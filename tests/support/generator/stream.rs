@@ -4,7 +4,7 @@
 
 use super::grammar::Line;
 use super::{Generator, Step, Words};
-use rand::Rng;
+use rand::RngExt;
 
 pub const COMMANDS: &[Line] = &[
     (24, "XADD <xkey> { NOMKSTREAM ; MAXLEN|MAXLEN|MAXLEN|MINID [ = ] <n> } <newid> ( <m> <v> )+"),

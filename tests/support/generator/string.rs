@@ -2,7 +2,7 @@
 
 use super::words::{SHORT_KEYS, words};
 use super::{Generator, Words};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 

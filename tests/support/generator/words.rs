@@ -1,7 +1,7 @@
 //! The words of random commands: keys, members, valid and invalid numbers, bounds, option values.
 
 use super::{Generator, Words};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 /// A few keys of different forms; `{t}` and `{}` test the hash tag rules.

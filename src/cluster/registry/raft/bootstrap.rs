@@ -22,7 +22,7 @@ impl Member {
     pub async fn take_part(&self) {
         let (mut complete_since, mut rests_until) = (None, Instant::now());
         loop {
-            let metrics = self.raft.metrics().borrow().clone();
+            let metrics = self.metrics();
             self.allow_elections();
             if metrics.current_leader != Some(self.id) {
                 locked(&self.wanted).take();
@@ -156,7 +156,7 @@ impl Member {
     /// Adds a node to the group, on the leader. Returns once it is a voter.
     pub async fn admit(&self, candidate: Candidate) -> Result<(), String> {
         let _one = self.changing.try_lock().map_err(|_| "another node is being taken in")?;
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<Id> = membership.voter_ids().collect();
         let address_of = |id: &Id| membership.get_node(id).map_or("", |node| &*node.addr);

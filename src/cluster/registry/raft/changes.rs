@@ -20,9 +20,9 @@ impl Member {
     /// Makes the change that was asked for, or clears up after one that was interrupted.
     pub async fn lead(&self) -> Result<(), String> {
         let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
-        let members = self.raft.metrics().borrow().membership_config.membership().clone();
+        let members = self.metrics().membership_config.membership().clone();
         let wanted = locked(&self.wanted).take();
-        let learners: BTreeSet<Id> = members.learner_ids().collect();
+        let learners: BTreeSet<Id> = members.non_write_voter_ids().collect();
         match (&members.get_joint_config()[..], wanted) {
             // In joint consensus, the group needs a majority of both the old and the new voters.
             ([_, .., last], _) => self.set_voters(last.clone()).await,
@@ -75,7 +75,7 @@ impl Member {
         }
     }
 
-    /// The Raft library has no leader transfer, so this node is silent until the others have elected.
+    /// Earlier releases know no leader transfer, so this node is silent until the others have elected.
     async fn step_down(&self) -> Result<(), String> {
         sometimes!(RegistryLeaderSteppedDown);
         self.steps_down.store(true, Ordering::Relaxed);

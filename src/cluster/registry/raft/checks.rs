@@ -1,9 +1,9 @@
 //! Checks the Raft messages of other members before `openraft` gets them. It trusts its peers, and panics on some of
 //! the messages that no correct one sends.
 
-use super::{Id, RegistryRequest, Types, generation};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{BasicNode, EntryPayload, LogId, Membership, Vote};
+use super::types::{AppendEntriesResponse, LogId, Types, Vote};
+use super::{Id, RegistryRequest, generation};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 /// Terms and indexes are counted on from those of other members, so they must leave room for that.
 const NUMBERS_END: u64 = 1 << 62;
@@ -13,20 +13,18 @@ pub const AHEAD: &str = "this node has applied entries of the registry that the 
                          only one that says this, and start that one first";
 
 /// `own` is this member's id, and `applied` the last entry that it has applied.
-pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId<Id>>) -> Result<(), &'static str> {
-    let (vote, ids, is_sound): (&Vote<Id>, Vec<LogId<Id>>, bool) = match ask {
+pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId>) -> Result<(), &'static str> {
+    let (vote, ids, is_sound): (&Vote, Vec<LogId>, bool) = match ask {
         RegistryRequest::Vote(_, request) => (&request.vote, Vec::new(), true),
         RegistryRequest::Append(_, request) => {
             let ids = request.entries.iter().map(|entry| entry.log_id);
             let ids = ids.chain(request.prev_log_id).chain(request.leader_commit);
             (&request.vote, ids.collect(), is_one_log(request))
         }
-        RegistryRequest::Install(_, vote, meta, _) => {
-            (vote, Vec::from_iter(meta.last_log_id), has_addresses(meta.last_membership.membership()))
-        }
+        RegistryRequest::Install(_, vote, meta, _) => (vote, Vec::from_iter(meta.last_log_id), true),
         _ => return Ok(()),
     };
-    let is_huge = |id: &LogId<Id>| id.index.max(id.leader_id.term) >= NUMBERS_END;
+    let is_huge = |id: &LogId| id.index.max(id.leader_id.term) >= NUMBERS_END;
     if !is_sound || !vote_fits(vote) || vote.leader_id.node_id == own || ids.iter().any(is_huge) {
         return Err("no member of the registry sends such a request");
     }
@@ -50,8 +48,7 @@ fn is_one_log(request: &AppendEntriesRequest<Types>) -> bool {
     let mut last = request.prev_log_id;
     for entry in &request.entries {
         let is_next = entry.log_id.index.checked_sub(1) == last.map(|last| last.index);
-        let lacks_addresses = matches!(&entry.payload, EntryPayload::Membership(of) if !has_addresses(of));
-        if !is_next || Some(entry.log_id) <= last || lacks_addresses {
+        if !is_next || Some(entry.log_id) <= last {
             return false;
         }
         last = Some(entry.log_id);
@@ -59,38 +56,40 @@ fn is_one_log(request: &AppendEntriesRequest<Types>) -> bool {
     request.leader_commit.zip(last).is_none_or(|(commit, last)| commit >= last || commit.index < last.index)
 }
 
-fn has_addresses(members: &Membership<Id, BasicNode>) -> bool {
-    members.voter_ids().all(|id| members.get_node(&id).is_some())
-}
-
-pub fn vote_fits(vote: &Vote<Id>) -> bool {
+pub fn vote_fits(vote: &Vote) -> bool {
     vote.leader_id.term < NUMBERS_END
 }
 
-/// Whether this can be the response to entries that follow `previous`.
-pub fn append_response_fits(response: &AppendEntriesResponse<Id>, previous: Option<LogId<Id>>) -> bool {
+/// What a response means for entries that follow `previous` and end with `last`. None if no member responds so.
+pub fn append_result(
+    response: AppendEntriesResponse,
+    previous: Option<LogId>,
+    last: Option<LogId>,
+) -> Option<AppendResult<Types>> {
     match response {
-        AppendEntriesResponse::Success => true,
-        // A member takes all entries of a request or none.
-        AppendEntriesResponse::PartialSuccess(_) => false,
-        AppendEntriesResponse::Conflict => previous.is_some(),
-        AppendEntriesResponse::HigherVote(vote) => vote_fits(vote),
+        AppendEntriesResponse::Success => Some(Ok(last)),
+        AppendEntriesResponse::Conflict => {
+            previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None }))
+        }
+        AppendEntriesResponse::HigherVote(vote) => {
+            vote_fits(&vote).then_some(Err(AppendError::HigherVote(vote)))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft::{CommittedLeaderId, Entry};
+    use openraft::{Entry, EntryPayload};
 
     const OWN: Id = 1;
     const LEADER: Id = 2;
 
-    fn at(term: u64, index: u64) -> LogId<Id> {
-        LogId::new(CommittedLeaderId::new(term, LEADER), index)
+    fn at(term: u64, index: u64) -> LogId {
+        openraft::testing::log_id::<Types>(term, LEADER, index)
     }
 
-    fn append(previous: LogId<Id>, ids: &[LogId<Id>], commit: LogId<Id>) -> AppendEntriesRequest<Types> {
+    fn append(previous: LogId, ids: &[LogId], commit: LogId) -> AppendEntriesRequest<Types> {
         AppendEntriesRequest {
             vote: Vote::new_committed(3, LEADER),
             prev_log_id: Some(previous),
@@ -111,10 +110,9 @@ mod tests {
         assert!(!fits(append(at(3, u64::MAX), &[], at(2, 5))));
         assert!(!fits(AppendEntriesRequest { vote: Vote::new_committed(u64::MAX, LEADER), ..good() }));
         assert!(!fits(AppendEntriesRequest { vote: Vote::new_committed(3, OWN), ..good() }));
-        let mut no_address = good();
-        let members = serde_json::from_str(r#"{"configs":[[1]],"nodes":{}}"#).expect("it is JSON");
-        no_address.entries[0].payload = EntryPayload::Membership(members);
-        assert!(!fits(no_address));
+        let members = serde_json::from_str::<openraft::Membership<Id, openraft::BasicNode>>;
+        assert!(members(r#"{"configs":[[1]],"nodes":{"1":{"addr":"a:1"}}}"#).is_ok());
+        assert!(members(r#"{"configs":[[1]],"nodes":{}}"#).is_err(), "a voter has no address");
     }
 
     #[test]
@@ -130,9 +128,10 @@ mod tests {
 
     #[test]
     fn only_responses_that_fit_their_request_reach_raft() {
-        assert!(append_response_fits(&AppendEntriesResponse::Conflict, Some(at(1, 1))));
-        assert!(!append_response_fits(&AppendEntriesResponse::Conflict, None));
-        assert!(!append_response_fits(&AppendEntriesResponse::PartialSuccess(Some(at(1, 90))), None));
-        assert!(!append_response_fits(&AppendEntriesResponse::HigherVote(Vote::new(u64::MAX, LEADER)), None));
+        let fits = |response, previous| append_result(response, previous, previous).is_some();
+        assert!(fits(AppendEntriesResponse::Conflict, Some(at(1, 1))));
+        assert!(!fits(AppendEntriesResponse::Conflict, None));
+        assert!(!fits(AppendEntriesResponse::HigherVote(Vote::new(u64::MAX, LEADER)), None));
+        assert!(serde_json::from_str::<AppendEntriesResponse>(r#"{"PartialSuccess":null}"#).is_err());
     }
 }

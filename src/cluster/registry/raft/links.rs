@@ -1,17 +1,15 @@
 //! Connections to the nodes that keep the registry, both for Raft itself and for the registry's clients.
 
-use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks};
+use super::state::{Snapshot, State};
+use super::types::{Types, Vote};
+use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, checks};
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_io::peer::PeerNode;
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
-use openraft::{BasicNode, Snapshot, Vote};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::IpAddr;
@@ -29,7 +27,7 @@ const MOVED_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// By the id and the logged address of a voter: another address at which it has answered, and when.
 pub type Moved = BTreeMap<(Id, String), (String, Instant)>;
 
-type Failed = RPCError<Id, BasicNode, RaftError<Id>>;
+type Failed = RPCError<Types>;
 
 /// Connections to other nodes.
 pub struct Links {
@@ -153,26 +151,35 @@ fn unreachable(error: io::Error) -> Failed {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-fn unexpected() -> NetworkError {
+fn unexpected() -> NetworkError<Types> {
     NetworkError::new(&io::Error::other("it answers something else"))
 }
 
-impl RaftNetwork<Types> for Link {
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = State;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         wait: RPCOption,
-    ) -> Result<AppendEntriesResponse<Id>, Failed> {
-        let previous = request.prev_log_id;
-        match self.ask_within(RegistryRequest::Append(self.to, request), &wait).await.map_err(unreachable)? {
-            RegistryResponse::Appended(response) if checks::append_response_fits(&response, previous) => {
-                Ok(response)
-            }
-            _ => Err(RPCError::Network(unexpected())),
-        }
+    ) -> Result<AppendResult<Types>, Failed> {
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let result = match self
+            .ask_within(RegistryRequest::Append(self.to, request), &wait)
+            .await
+            .map_err(unreachable)?
+        {
+            RegistryResponse::Appended(response) => checks::append_result(response, previous, last),
+            _ => None,
+        };
+        result.ok_or_else(|| RPCError::Network(unexpected()))
     }
 
-    async fn vote(&mut self, request: VoteRequest<Id>, wait: RPCOption) -> Result<VoteResponse<Id>, Failed> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        wait: RPCOption,
+    ) -> Result<VoteResponse<Types>, Failed> {
         match self.ask_within(RegistryRequest::Vote(self.to, request), &wait).await.map_err(unreachable)? {
             RegistryResponse::Voted(response) if checks::vote_fits(&response.vote) => Ok(response),
             _ => Err(RPCError::Network(unexpected())),
@@ -181,12 +188,12 @@ impl RaftNetwork<Types> for Link {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<Id>,
-        snapshot: Snapshot<Types>,
+        vote: Vote,
+        snapshot: Snapshot,
         cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
         wait: RPCOption,
-    ) -> Result<SnapshotResponse<Id>, StreamingError<Types, Fatal<Id>>> {
-        let ask = RegistryRequest::Install(self.to, vote, snapshot.meta, *snapshot.snapshot);
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let ask = RegistryRequest::Install(self.to, vote, snapshot.meta, snapshot.snapshot);
         let response = tokio::select! {
             response = self.ask_within(ask, &wait) => response,
             closed = cancelled => return Err(StreamingError::Closed(closed)),

@@ -3,17 +3,19 @@
 
 use super::links::{Links, Network};
 use super::restart::{self, Candidates};
-use super::state::Change;
+use super::state::Snapshot;
 use super::store::Store;
+use super::types::{Change, LogId, Members, Types};
 use super::{
-    ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, Types, checks, generation,
+    ANSWER_WAIT, Id, NodeFacts, RegistryRequest, RegistryResponse, RegistryUrl, checks, generation,
     invitations,
 };
 use crate::registry::voters::{VOTERS, VoterChange, Voters};
 use haypile_base::invariant;
 use haypile_base::util::locked;
-use openraft::error::{CheckIsLeaderError, ForwardToLeader, RaftError};
-use openraft::{BasicNode, Config, LogId, Raft, Snapshot, SnapshotPolicy, StoredMembership, TryAsRef};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ForwardToLeader, LinearizableReadError, RaftError};
+use openraft::{Config, Instant as _, Raft, RaftMetrics, ReadPolicy, SnapshotPolicy, TryAsRef};
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::path::Path;
@@ -47,7 +49,7 @@ pub struct Member {
     pub url: Arc<RegistryUrl>,
     pub links: Arc<Links>,
     pub id: Id,
-    pub raft: Raft<Types>,
+    pub raft: Raft<Types, Store>,
     store: Store,
     /// On the leader: when each lease was last renewed.
     heard: Mutex<BTreeMap<String, Instant>>,
@@ -60,7 +62,7 @@ pub struct Member {
     pub trouble: Mutex<Option<String>>,
     candidates: Mutex<Candidates>,
     /// The last applied entry at the time when a leader was found to lack it.
-    ahead_at: Mutex<Option<LogId<Id>>>,
+    ahead_at: Mutex<Option<LogId>>,
 }
 
 impl Member {
@@ -106,6 +108,11 @@ impl Member {
             max_payload_entries: ENTRIES_AT_ONCE,
             // A new member votes only once it has caught up. Before that it could hold up all the others.
             replication_lag_threshold: 0,
+            // A member may come back with an older file. For the same reason, a former leader stands only after `restart`.
+            allow_log_reversion: Some(true),
+            enable_leader_restore: Some(false),
+            // A member that is back must hear of the leader before it stands for election.
+            backoff: Some("500ms 500ms 500ms".into()),
             ..Config::default()
         };
         let (id, config) = (store.id(), config.validate().map_err(|error| error.to_string())?);
@@ -131,6 +138,10 @@ impl Member {
         })
     }
 
+    pub fn metrics(&self) -> RaftMetrics<Types> {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
     async fn confirm_log(&self) {
         let voters = || self.logged_voters().addresses;
         restart::confirm_log((self.id, &self.links), || self.last_log(), voters, &self.candidates).await;
@@ -149,16 +160,16 @@ impl Member {
 
     /// Whether this node leads, and has lately heard from a quorum.
     pub fn leads(&self) -> bool {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.metrics();
         let is_alone = metrics.membership_config.voter_ids().eq([self.id]);
-        let is_heard = metrics.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) < SILENCE);
+        let is_heard = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < SILENCE);
         let answers = !self.steps_down.load(Ordering::Relaxed) && !self.store.lags();
         metrics.state.is_leader() && metrics.running_state.is_ok() && answers && (is_alone || is_heard)
     }
 
     /// The voters by this node's own log, which ends where the node was removed.
     pub fn logged_voters(&self) -> Voters {
-        voters_of(&self.raft.metrics().borrow().membership_config, None)
+        voters_of(&self.metrics().membership_config, None)
     }
 
     /// The newest voters that this node knows of.
@@ -167,7 +178,7 @@ impl Member {
         self.url.known().voters.clone().into_iter().chain(logged).max_by_key(|voters| voters.index)
     }
 
-    pub fn last_log(&self) -> Option<LogId<Id>> {
+    pub fn last_log(&self) -> Option<LogId> {
         self.store.last_log()
     }
 
@@ -177,7 +188,7 @@ impl Member {
 
     /// The addresses of the other members, as far as this node knows.
     pub fn others(&self) -> Vec<String> {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.metrics();
         let nodes = metrics.membership_config.nodes().filter(|(id, _)| **id != self.id);
         nodes.map(|(_, node)| node.addr.clone()).collect()
     }
@@ -277,13 +288,13 @@ impl Member {
                 RegistryResponse::Done(true)
             }
             RegistryRequest::Append(_, request) => RegistryResponse::Appended(
-                raft.append_entries(request).await.map_err(|error| error.to_string())?,
+                raft.append_entries(request).await.map_err(|error| error.to_string())?.into(),
             ),
             RegistryRequest::Vote(_, request) => {
                 RegistryResponse::Voted(raft.vote(request).await.map_err(|error| error.to_string())?)
             }
             RegistryRequest::Install(_, vote, meta, state) => {
-                let snapshot = Snapshot { meta, snapshot: Box::new(state) };
+                let snapshot = Snapshot { meta, snapshot: state };
                 let installed = raft.install_full_snapshot(vote, snapshot).await;
                 RegistryResponse::Installed(installed.map_err(|error| error.to_string())?)
             }
@@ -297,12 +308,13 @@ impl Member {
             _ if self.steps_down.load(Ordering::Relaxed) => Some(RegistryResponse::LedBy(None)),
             _ if !self.votes() => Some(RegistryResponse::LedBy(self.url.known().leader.clone())),
             RegistryRequest::Change(_) => None,
-            _ => match self.raft.ensure_linearizable().await {
-                Ok(committed) => {
-                    invariant!(self.store.applied().last >= committed, "a read sees {committed:?}");
+            _ => match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+                Ok(read) => {
+                    let committed = *read.log_id();
+                    invariant!(self.store.applied().last >= Some(committed), "a read sees {committed}");
                     None
                 }
-                Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                     Some(RegistryResponse::LedBy(None))
                 }
                 Err(error) => Some(led_by(&error)?),
@@ -350,7 +362,7 @@ impl Member {
             tokio::time::sleep(LOG_CHECK_EVERY).await;
             if self.store.log_bytes() > LOG_MAX_BYTES {
                 // Raft purges no further than its last snapshot, so the next round purges up to this one.
-                let (trigger, last) = (self.raft.trigger(), self.raft.metrics().borrow().snapshot);
+                let (trigger, last) = (self.raft.trigger(), self.metrics().snapshot);
                 let purged = trigger.purge_log(last.map_or(0, |last| last.index)).await;
                 if let Err(error) = purged.and(trigger.snapshot().await) {
                     return tracing::error!(%error, "this node's part of the registry has ended");
@@ -363,9 +375,7 @@ impl Member {
     async fn end_leases(&self) {
         loop {
             tokio::time::sleep(LEASE_CHECK_EVERY).await;
-            if self.raft.metrics().borrow().current_leader != Some(self.id)
-                || self.steps_down.load(Ordering::Relaxed)
-            {
+            if self.metrics().current_leader != Some(self.id) || self.steps_down.load(Ordering::Relaxed) {
                 locked(&self.heard).clear();
                 continue;
             }
@@ -378,7 +388,7 @@ impl Member {
     }
 }
 
-fn voters_of(members: &StoredMembership<Id, BasicNode>, leader: Option<Id>) -> Voters {
+fn voters_of(members: &Members, leader: Option<Id>) -> Voters {
     Voters {
         index: members.log_id().map_or(0, |at| at.index),
         sets: members.membership().get_joint_config().clone(),
@@ -388,9 +398,9 @@ fn voters_of(members: &StoredMembership<Id, BasicNode>, leader: Option<Id>) -> V
 }
 
 /// Turns a "forward to leader" error into a response that names the leader.
-fn led_by<E>(error: &RaftError<Id, E>) -> Result<RegistryResponse, String>
+fn led_by<E>(error: &RaftError<Types, E>) -> Result<RegistryResponse, String>
 where
-    E: TryAsRef<ForwardToLeader<Id, BasicNode>> + Debug + Display,
+    E: TryAsRef<ForwardToLeader<Types>> + Debug + Display,
 {
     let other = error.forward_to_leader().ok_or_else(|| error.to_string())?;
     Ok(RegistryResponse::LedBy(other.leader_node.as_ref().map(|node| node.addr.clone())))
@@ -399,6 +409,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use openraft::BasicNode;
 
     async fn lone_leader(dir: &Path) -> Member {
         let store = Store::open(&dir.join("registry")).expect("it is new");
@@ -426,8 +437,9 @@ mod tests {
             let meta = openraft::SnapshotMeta { last_log_id: Some(last), ..Default::default() };
             member.check(&RegistryRequest::Install(member.id, vote, meta, Default::default()))
         };
-        let (vote, at) =
-            (openraft::Vote::new_committed(90, other), |index| openraft::testing::log_id(90, other, index));
+        let (vote, at) = (openraft::Vote::new_committed(90, other), |index| {
+            openraft::testing::log_id::<Types>(90, other, index)
+        });
         assert!(install(vote, at(5_000)).is_ok() && member.troubles().is_empty());
         assert!(install(vote, at(1)).is_err());
         assert!(member.troubles().concat().contains("haypile cluster rescue-registry"));

@@ -14,6 +14,7 @@ mod restart;
 mod search;
 mod state;
 mod store;
+mod types;
 
 use super::content::{Content, Swap};
 use super::voters::{ChosenBy, VOTERS, VoterChange, Voters};
@@ -24,24 +25,20 @@ use haypile_base::util::locked;
 use haypile_io::peer::is_own_address;
 use links::{Links, Moved};
 use member::Member;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
-use openraft::{BasicNode, LogId, SnapshotMeta, Vote};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use search::Search;
 use serde::{Deserialize, Serialize};
-use state::{Change, State};
+use state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+use types::{AppendEntriesResponse, Change, LogId, Meta, Types, Vote};
 
 /// The id of a member of the Raft group.
 type Id = u64;
-
-openraft::declare_raft_types!(pub Types: D = Change, R = bool, NodeId = Id, Node = BasicNode, SnapshotData = State);
 
 /// How long one node may take to respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
@@ -83,8 +80,8 @@ enum RegistryRequest {
     /// Answered by `Done`.
     Invite(Invitation),
     Append(Id, AppendEntriesRequest<Types>),
-    Vote(Id, VoteRequest<Id>),
-    Install(Id, Vote<Id>, SnapshotMeta<Id, BasicNode>, State),
+    Vote(Id, VoteRequest<Types>),
+    Install(Id, Vote, Meta, State),
 }
 
 impl RegistryRequest {
@@ -101,9 +98,9 @@ enum RegistryResponse {
     Done(bool),
     /// This node is not the leader. It names the leader, if there is one.
     LedBy(Option<String>),
-    Appended(AppendEntriesResponse<Id>),
-    Voted(VoteResponse<Id>),
-    Installed(SnapshotResponse<Id>),
+    Appended(AppendEntriesResponse),
+    Voted(VoteResponse<Types>),
+    Installed(SnapshotResponse<Types>),
 }
 
 /// What a node says of itself.
@@ -117,7 +114,7 @@ struct NodeFacts {
     voters: Option<Voters>,
     /// None if its log is empty, and from an earlier version.
     #[serde(default)]
-    last_log: Option<LogId<Id>>,
+    last_log: Option<LogId>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

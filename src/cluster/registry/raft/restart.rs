@@ -2,10 +2,10 @@
 //! elect a leader that lacks committed entries. So it first asks the other voters where their logs end.
 
 use super::links::Links;
+use super::types::LogId;
 use super::{Id, RegistryRequest, RegistryResponse};
 use haypile_base::limits::RESTART_WAIT_MS;
 use haypile_base::util::locked;
-use openraft::LogId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,13 +19,13 @@ pub enum Candidates {
     /// Some voters have not answered yet.
     Nobody,
     /// Those whose log reaches so far. The member's own is shorter.
-    From(Option<LogId<Id>>),
+    From(Option<LogId>),
     /// Those that Raft allows, and itself.
     Any,
 }
 
 impl Candidates {
-    pub fn include(self, last_log: Option<LogId<Id>>) -> bool {
+    pub fn include(self, last_log: Option<LogId>) -> bool {
         match self {
             Candidates::Nobody => false,
             Candidates::From(least) => last_log >= least,
@@ -38,7 +38,7 @@ impl Candidates {
 /// addresses, which are unknown until Raft has read its log.
 pub async fn confirm_log(
     (id, links): (Id, &Arc<Links>),
-    last_log: impl Fn() -> Option<LogId<Id>>,
+    last_log: impl Fn() -> Option<LogId>,
     voters: impl Fn() -> BTreeMap<Id, String>,
     candidates: &Mutex<Candidates>,
 ) {

@@ -3,10 +3,10 @@
 //! All nodes are asked at once, so that those of a lost rack hold up nothing.
 
 use super::links::{Links, Moved};
+use super::types::LogId;
 use super::{Id, LEADER_PAUSE, NodeFacts, RegistryRequest, RegistryResponse};
 use crate::registry::is_login_refused;
 use crate::registry::voters::{NO_QUORUM, Voters};
-use openraft::LogId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// A node, and the last entry of its log.
-type Survivor = (Id, Option<LogId<Id>>);
+type Survivor = (Id, Option<LogId>);
 
 enum Said {
     Leads,

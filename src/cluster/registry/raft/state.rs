@@ -1,26 +1,18 @@
 //! The registry's Raft state machine: the entries and the leases.
 
-use super::{Id, Types};
-use crate::registry::content::{Content, Swap};
+use super::types::{Change, Entry, LogId, Members, Meta, Types};
+use crate::registry::content::Content;
 use haypile_base::knobs;
 use haypile_base::{agreed, invariant};
-use openraft::{BasicNode, EntryPayload, LogId, SnapshotMeta, StoredMembership};
+use openraft::EntryPayload;
+use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The stress test compares the members' states once in so many entries. The revisions show any difference in between.
 const COMPARE_EVERY: u64 = 16;
 
-/// A command in the Raft log. Its result says whether anything has changed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Change {
-    Swap(Swap),
-    Remove(String),
-    /// Begins a lease of so many seconds.
-    Lease(String, u32),
-    /// Ends a lease, and deletes its entries.
-    End(String),
-}
+pub type Snapshot = SnapshotOf<Types, State>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -50,30 +42,29 @@ impl State {
 /// The state after applying the log up to an entry.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
-    pub last: Option<LogId<Id>>,
-    pub membership: StoredMembership<Id, BasicNode>,
+    pub last: Option<LogId>,
+    pub membership: Members,
     pub state: State,
 }
 
 impl Applied {
-    pub fn new(meta: &SnapshotMeta<Id, BasicNode>, state: State) -> Applied {
+    pub fn new(meta: &Meta, state: State) -> Applied {
         Applied { last: meta.last_log_id, membership: meta.last_membership.clone(), state }
     }
 
     /// The metadata for a snapshot of this state.
-    pub fn described(&self, members: StoredMembership<Id, BasicNode>) -> SnapshotMeta<Id, BasicNode> {
-        let snapshot_id = format!("{}-{:016x}", self.last.map_or(0, |last| last.index), fastrand::u64(..));
-        SnapshotMeta { last_log_id: self.last, last_membership: members, snapshot_id }
+    pub fn described(&self) -> Meta {
+        Meta { last_log_id: self.last, last_membership: self.membership.clone() }
     }
 
-    pub fn apply(&mut self, entry: openraft::Entry<Types>) -> bool {
+    pub fn apply(&mut self, entry: Entry) -> bool {
         let (last, id) = (self.last.replace(entry.log_id), entry.log_id);
         invariant!(id.index == last.map_or(0, |last| last.index + 1), "{id} is applied right after {last:?}");
         let has_changed = match entry.payload {
             EntryPayload::Blank => false,
             EntryPayload::Normal(change) => self.state.change(change),
             EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(self.last, membership);
+                self.membership = Members::new(self.last, membership);
                 true
             }
         };

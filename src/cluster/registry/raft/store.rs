@@ -4,20 +4,19 @@
 //! not delay requests that need no write.
 
 use super::log_file::{LogFile, capacity};
-use super::state::{Applied, State};
-use super::{Id, Types, generation};
+use super::state::{Applied, Snapshot, State};
+use super::types::{Change, Entry, LogId, Members, Meta, Types, Vote};
+use super::{Id, generation};
+use futures_util::{Stream, TryStreamExt};
 use haypile_base::knobs;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::if_there;
 use haypile_base::util::locked;
 use haypile_base::{agreed, invariant};
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
-use openraft::{
-    BasicNode, LogId, Membership, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta, StorageError,
-    StoredMembership, Vote,
-};
+use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
+use openraft::{Membership, RaftLogReader, RaftSnapshotBuilder};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs;
 use std::io;
@@ -35,9 +34,6 @@ const RETRY: Duration = Duration::from_secs(1);
 /// New requests are refused while a single write has been running for longer than this.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
-type Failure = StorageError<Id>;
-type Meta = SnapshotMeta<Id, BasicNode>;
-
 /// A line of the file.
 #[derive(Serialize, Deserialize)]
 enum Record {
@@ -46,34 +42,39 @@ enum Record {
         format: u32,
         id: Id,
     },
-    Vote(Vote<Id>),
-    Entries(Vec<openraft::Entry<Types>>),
+    Vote(Vote),
+    Entries(Vec<Entry>),
     /// The entries from this index on are truncated.
     Cut(u64),
     /// Everything up to this entry is in a snapshot.
-    Purged(LogId<Id>),
+    Purged(LogId),
     Snapshot(Meta, State),
 }
 
 #[derive(Default)]
 struct LogContent {
     id: Id,
-    vote: Option<Vote<Id>>,
-    log: BTreeMap<u64, openraft::Entry<Types>>,
-    purged: Option<LogId<Id>>,
+    vote: Option<Vote>,
+    log: BTreeMap<u64, Entry>,
+    purged: Option<LogId>,
     snapshot: Option<(Meta, State)>,
     /// Bytes that may still be appended to the file before it is replaced by a shorter one.
     free_bytes: usize,
 }
 
 impl LogContent {
-    fn last(&self) -> Option<LogId<Id>> {
+    fn last(&self) -> Option<LogId> {
         self.log.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
+    /// The vote, or one below all others.
+    fn voted(&self) -> Vote {
+        self.vote.unwrap_or_else(|| Vote::new(0, 0))
+    }
+
     /// The rules of Raft for the next record. `applied` is the last entry that the state has.
-    fn check_next(&self, record: &Record, applied: Option<LogId<Id>>) {
-        let (voted, index) = (self.vote.unwrap_or_default(), |id: Option<LogId<Id>>| id.map(|id| id.index));
+    fn check_next(&self, record: &Record, applied: Option<LogId>) {
+        let (voted, index) = (self.voted(), |id: Option<LogId>| id.map(|id| id.index));
         match record {
             Record::Begin { .. } => {}
             Record::Vote(vote) => {
@@ -134,8 +135,7 @@ impl LogContent {
     fn compacted(&self, applied: &Applied) -> Vec<u8> {
         let begin = Record::Begin { format: FORMAT, id: self.id };
         let vote = self.vote.map(Record::Vote);
-        let described = || applied.described(applied.membership.clone());
-        let snapshot = applied.last.map(|_| Record::Snapshot(described(), applied.state.clone()));
+        let snapshot = applied.last.map(|_| Record::Snapshot(applied.described(), applied.state.clone()));
         let purged = applied.last.map(Record::Purged);
         let behind = applied.last.map_or(0, |last| last.index + 1);
         let entries = Record::Entries(self.log.range(behind..).map(|(_, entry)| entry.clone()).collect());
@@ -210,10 +210,10 @@ pub fn keep_alone(path: &Path) -> Result<(), String> {
     }
     let own = all.membership.membership().get_node(&content.id).cloned();
     let own = own.ok_or("this node has not kept the registry")?;
-    let members = Membership::new(vec![BTreeSet::from([content.id])], BTreeMap::from([(content.id, own)]));
-    let (vote, last) = generation::next(content.id, all.last, &content.vote.unwrap_or_default());
+    let members = Membership::from(BTreeMap::from([(content.id, own)]));
+    let (vote, last) = generation::next(content.id, all.last, &content.voted());
     (content.vote, all.last) = (Some(vote), Some(last));
-    all.membership = StoredMembership::new(all.last, members);
+    all.membership = Members::new(all.last, members);
     atomic_file::replace(path, &content.compacted(&all)).map_err(failed)
 }
 
@@ -301,8 +301,8 @@ impl Store {
 
     /// The size of the values in the log, which is in memory.
     pub fn log_bytes(&self) -> usize {
-        let size = |entry: &openraft::Entry<Types>| match &entry.payload {
-            openraft::EntryPayload::Normal(super::state::Change::Swap(swap)) => {
+        let size = |entry: &Entry| match &entry.payload {
+            openraft::EntryPayload::Normal(Change::Swap(swap)) => {
                 swap.entries.iter().map(|(_, value)| value.len()).sum()
             }
             _ => 0,
@@ -314,14 +314,14 @@ impl Store {
         locked(&self.applied)
     }
 
-    pub fn last_log(&self) -> Option<LogId<Id>> {
+    pub fn last_log(&self) -> Option<LogId> {
         locked(&self.content).last()
     }
 
     /// Whether this member has heard of a rescued registry, and has not got its snapshot yet.
     pub fn is_superseded(&self) -> bool {
         let content = locked(&self.content);
-        generation::is_superseded(content.last(), &content.vote.unwrap_or_default())
+        generation::is_superseded(content.last(), &content.voted())
     }
 
     fn put_then(&self, record: Record, done: impl FnOnce() + Send + 'static) {
@@ -361,15 +361,19 @@ impl RaftLogReader<Types> for Store {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> Result<Vec<openraft::Entry<Types>>, Failure> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(locked(&self.content).log.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(locked(&self.content).vote)
     }
 }
 
 impl RaftLogStorage<Types> for Store {
     type LogReader = Store;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, Failure> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let content = locked(&self.content);
         Ok(LogState { last_purged_log_id: content.purged, last_log_id: content.last() })
     }
@@ -378,8 +382,8 @@ impl RaftLogStorage<Types> for Store {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<Id>) -> Result<(), Failure> {
-        let before = locked(&self.content).vote.unwrap_or_default().leader_id;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let before = locked(&self.content).voted().leader_id;
         self.put(Record::Vote(*vote)).await;
         // `openraft` lets a member vote again in a term, for a higher id. But no crash may take a vote back, so each has
         // one successor.
@@ -389,93 +393,89 @@ impl RaftLogStorage<Types> for Store {
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<Id>>, Failure> {
-        Ok(locked(&self.content).vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), Failure>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = openraft::Entry<Types>> + Send,
+        I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
         let entries = Record::Entries(entries.into_iter().collect());
-        self.put_then(entries, || flushed.log_io_completed(Ok(())));
+        self.put_then(entries, || flushed.io_completed(Ok(())));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<Id>) -> Result<(), Failure> {
-        self.put(Record::Cut(from.index)).await;
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.put(Record::Cut(last.map_or(0, |last| last.index + 1))).await;
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId<Id>) -> Result<(), Failure> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.put(Record::Purged(upto)).await;
         Ok(())
     }
 }
 
 impl RaftStateMachine<Types> for Store {
+    type SnapshotData = State;
     type SnapshotBuilder = Store;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<Id>>, StoredMembership<Id, BasicNode>), Failure> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Members)> {
         let applied = self.applied();
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<bool>, Failure>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = openraft::Entry<Types>> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut applied = self.applied();
-        Ok(entries.into_iter().map(|entry| applied.apply(entry)).collect())
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let has_changed = self.applied().apply(entry);
+            if let Some(responder) = responder {
+                responder.send(has_changed);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Store {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<State>, Failure> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<State>) -> Result<(), Failure> {
-        *self.applied() = Applied::new(meta, (*snapshot).clone());
-        self.put(Record::Snapshot(meta.clone(), *snapshot)).await;
+    async fn install_snapshot(&mut self, meta: &Meta, snapshot: State) -> io::Result<()> {
+        *self.applied() = Applied::new(meta, snapshot.clone());
+        self.put(Record::Snapshot(meta.clone(), snapshot)).await;
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, Failure> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let there = locked(&self.content).snapshot.clone();
-        Ok(there.map(|(meta, state)| Snapshot { meta, snapshot: Box::new(state) }))
+        Ok(there.map(|(meta, state)| Snapshot { meta, snapshot: state }))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Store {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, Failure> {
+    type SnapshotData = State;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let applied = self.applied().clone();
-        let (meta, state) = (applied.described(applied.membership.clone()), applied.state);
+        let (meta, state) = (applied.described(), applied.state);
         self.put(Record::Snapshot(meta.clone(), state.clone())).await;
-        Ok(Snapshot { meta, snapshot: Box::new(state) })
+        Ok(Snapshot { meta, snapshot: state })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::state::Change;
     use super::*;
     use crate::registry::content::Swap;
     use openraft::storage::RaftLogStorageExt;
-    use openraft::testing::{StoreBuilder, Suite, log_id};
-    use openraft::{Entry, EntryPayload};
+    use openraft::testing::log::{StoreBuilder, Suite};
+    use openraft::{EntryPayload, StorageError};
     use tempfile::TempDir;
 
     struct InDirectory;
 
     impl StoreBuilder<Types, Store, Store, TempDir> for InDirectory {
-        async fn build(&self) -> Result<(TempDir, Store, Store), Failure> {
+        async fn build(&self) -> Result<(TempDir, Store, Store), StorageError<Types>> {
             let dir = tempfile::tempdir().expect("a directory");
             let store = Store::open(&dir.path().join("registry")).expect("it is made");
             Ok((dir, store.clone(), store))
@@ -483,14 +483,23 @@ mod tests {
     }
 
     /// openraft's own test suite for storage implementations.
-    #[test]
-    fn raft_can_rely_on_the_store() {
+    #[tokio::test]
+    async fn raft_can_rely_on_the_store() {
         // It writes logs with gaps and without votes, as Raft never would.
         knobs::turn_off();
-        Suite::test_all(InDirectory).expect("it does what is promised");
+        Suite::test_all(InDirectory).await.expect("it does what is promised");
     }
 
-    fn set(index: u64, value: &str) -> Entry<Types> {
+    fn log_id(term: u64, leader: Id, index: u64) -> LogId {
+        openraft::testing::log_id::<Types>(term, leader, index)
+    }
+
+    async fn apply(store: &mut Store, entries: impl IntoIterator<Item = Entry>) {
+        let entries = Vec::from_iter(entries.into_iter().map(|entry| Ok((entry, None))));
+        store.apply(futures_util::stream::iter(entries)).await.expect("it is applied");
+    }
+
+    fn set(index: u64, value: &str) -> Entry {
         let swap = Swap::new(&[], &[("key", value)], None);
         Entry { log_id: log_id(1, 7, index), payload: EntryPayload::Normal(Change::Swap(swap)) }
     }
@@ -509,10 +518,10 @@ mod tests {
         store.save_vote(&Vote::new(1, 7)).await.expect("it is kept");
         store.blocking_append((0..9).map(|index| set(index, "a value"))).await.expect("it is kept");
         let mut applied = Store::open(&path).expect("it is intact");
-        applied.apply((0..5).map(|index| set(index, "a value"))).await.expect("it is applied");
+        apply(&mut applied, (0..5).map(|index| set(index, "a value"))).await;
         applied.build_snapshot().await.expect("it is kept");
         applied.purge(log_id(1, 7, 3)).await.expect("it is kept");
-        applied.truncate(log_id(1, 7, 8)).await.expect("it is kept");
+        applied.truncate_after(Some(log_id(1, 7, 7))).await.expect("it is kept");
         let left = entries(&mut applied).await;
         assert_eq!(left.len(), 4);
         // The file has a snapshot in place of the first.
@@ -526,7 +535,10 @@ mod tests {
         for rest in ["0", "00000000 {\"Vote\":", "00000000 {}\n", "no line\nnor this\n"] {
             fs::write(&path, [&text, rest.as_bytes()].concat()).expect("it is writable");
             let mut store = Store::open(&path).expect("what came before counts");
-            assert_eq!((store.id(), store.read_vote().await), (id, Ok(Some(Vote::new(1, 7)))));
+            assert_eq!(
+                (store.id(), store.read_vote().await.expect("it is read")),
+                (id, Some(Vote::new(1, 7)))
+            );
             assert_eq!(entries(&mut store).await, left);
             assert_eq!(store.applied().state.content.found()["key"].value, b"a value");
             assert_eq!(written(), text);
@@ -543,14 +555,14 @@ mod tests {
         store.save_vote(&Vote::new(1, 7)).await.expect("it is kept");
         for index in 0..60 {
             store.blocking_append([set(index, &value(index))]).await.expect("it is kept");
-            store.apply([set(index, &value(index))]).await.expect("it is applied");
+            apply(&mut store, [set(index, &value(index))]).await;
             assert_eq!(size(), first);
         }
         assert_eq!(entries(&mut store).await.len(), 60, "others may still need them");
         let mut store = Store::open(&path).expect("it is intact");
         let log = store.try_get_log_entries(..).await.expect("it is read");
         assert_eq!(log[0].log_id.index, store.applied().last.expect("there is a snapshot").index + 1);
-        store.apply(log).await.expect("it is applied");
+        apply(&mut store, log).await;
         assert_eq!(store.applied().state.content.found()["key"].value, value(59).as_bytes());
     }
 
@@ -567,7 +579,7 @@ mod tests {
             let vote = Vote::new_committed(1, 9_622_038_566_643_789_501);
             assert_eq!(store.read_vote().await.expect("it is read"), Some(vote));
             let log = store.try_get_log_entries(..).await.expect("it is read");
-            store.apply(log).await.expect("it is applied");
+            apply(&mut store, log).await;
             let found = store.applied().state.content.found();
             assert_eq!(found["epoch"].value, b"1", "{name}");
             assert_eq!(found.keys().filter(|key| key.starts_with("nodes/")).count(), 3, "{name}");
@@ -609,7 +621,7 @@ mod tests {
         let elected = early.read_vote().await.expect("it is read").expect("it has voted").committed;
         assert!(!elected, "it does not know how much of its log counts");
         let meta = Meta { last_log_id: Some(log_id(1, 7, 9)), ..Meta::default() };
-        store.install_snapshot(&meta, Box::default()).await.expect("it is kept");
+        store.install_snapshot(&meta, State::default()).await.expect("it is kept");
         let mut late = Store::open(&path).expect("it is intact");
         assert_eq!(entries(&mut late).await.len(), 0);
         assert_eq!(late.applied().last, meta.last_log_id);

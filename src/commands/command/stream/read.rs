@@ -151,8 +151,8 @@ pub fn ids_for_node(fixed: &[(usize, Bytes)]) -> Reply {
 pub fn ids_from_node(reply: &[u8]) -> Option<Vec<(usize, Bytes)>> {
     let text = std::str::from_utf8(reply.strip_prefix(b"$")?).ok()?;
     let words: Vec<&str> = text.split_whitespace().skip(1).collect();
-    let id = |pair: &[&str]| Some((pair[0].parse().ok()?, Bytes::copy_from_slice(pair[1].as_bytes())));
-    words.chunks_exact(2).map(id).collect()
+    let id = |[at, id]: &[&str; 2]| Some((at.parse().ok()?, Bytes::copy_from_slice(id.as_bytes())));
+    words.as_chunks().0.iter().map(id).collect()
 }
 
 fn only_grouped(grouped: bool, option: &str) -> Result<(), ClientError> {

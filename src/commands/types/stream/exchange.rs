@@ -27,7 +27,7 @@ impl Stream<'_> {
         let mut entries = Vec::new();
         for entry in self.range(tx, from, StreamId::MAX, false, count)? {
             let texts = entry.texts()?;
-            let fields = texts.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec()));
+            let fields = texts.as_chunks().0.iter().map(|[name, value]| (name.to_vec(), value.to_vec()));
             entries.push((entry.id, fields.collect()));
         }
         Ok(entries)

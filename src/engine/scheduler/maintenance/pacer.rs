@@ -89,7 +89,7 @@ impl Pacer {
     }
 
     fn account(&self, client: ClientId) -> Option<ClientId> {
-        Some(client).filter(|_| self.debts.len() < ACCOUNTS_MAX || self.debts.contains_key(&Some(client)))
+        (self.debts.len() < ACCOUNTS_MAX || self.debts.contains_key(&Some(client))).then_some(client)
     }
 
     pub fn admits(&self, client: ClientId) -> bool {

@@ -2,7 +2,7 @@
 //! element.
 
 use haypile_base::resp::reply::Reply;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 

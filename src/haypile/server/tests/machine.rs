@@ -35,7 +35,7 @@ use haypile_storage::binlog::Lsn;
 use haypile_storage::binlog::sim::SimDisk;
 use haypile_storage::store::SharedMemory;
 use haypile_storage::store::tx::WholeTables;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;

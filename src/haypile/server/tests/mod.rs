@@ -22,7 +22,7 @@ use haypile_storage::store::SharedMemory;
 use history::{History, shown};
 use machine::{Event, Machine, Plant, Request};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@ mod world;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{Slot, TableId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use world::{Weather, World};
 
 const FAIR: Weather = Weather {

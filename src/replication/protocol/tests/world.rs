@@ -30,7 +30,7 @@ use haypile_storage::store::tx::{Change, Effect};
 use haypile_storage::store::{Entry, Row};
 use power::Power;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 use transactions::Transactions;

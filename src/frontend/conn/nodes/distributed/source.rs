@@ -356,6 +356,6 @@ impl Source for RemoteSource {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.deadline).filter(|_| !self.is_large())
+        (!self.is_large()).then_some(self.deadline)
     }
 }

@@ -136,7 +136,9 @@ pub(super) fn watch_answered(core: &mut Core, forwarded: &Forwarded, reply: Repl
             // The marks of the keys that this WATCH has added.
             let marks = memchr::memchr(b'\n', &bytes)
                 .map_or(&[][..], |end| &bytes[end + 1..])
-                .chunks_exact(Mark::BYTES);
+                .as_chunks::<{ Mark::BYTES }>()
+                .0
+                .iter();
             let watched = core.connections[index].session.transaction.watched.iter_mut().rev();
             watched.zip(marks.rev()).for_each(|(key, mark)| key.mark = Mark::from_bytes(mark));
             Reply::Ok

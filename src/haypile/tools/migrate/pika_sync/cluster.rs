@@ -300,9 +300,9 @@ impl<'v> ClusterReceiver<'v> {
             let Reply::Array(said) = reply else {
                 return Err(format!("a script answers {reply:?}"));
             };
-            for pair in said.chunks_exact(2) {
-                let item = script.items.get(pair[0].number() as usize).copied().flatten();
-                refused.extend(item.map(|item| Refused::new(&items[item], &pair[1].text())));
+            for [at, why] in said.as_chunks().0 {
+                let item = script.items.get(at.number() as usize).copied().flatten();
+                refused.extend(item.map(|item| Refused::new(&items[item], &why.text())));
             }
         }
         self.markers = markers;

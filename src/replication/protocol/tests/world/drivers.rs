@@ -17,7 +17,7 @@ use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Entry;
 use haypile_storage::store::effects::Origin;
-use rand::Rng;
+use rand::RngExt;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 

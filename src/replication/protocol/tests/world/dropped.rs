@@ -7,7 +7,7 @@ use crate::protocol::replica;
 use crate::protocol::rewind_keys::{ChangedKeys, Rewind};
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{Lsn, Touch};
-use rand::Rng;
+use rand::RngExt;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 impl World {

@@ -8,7 +8,7 @@ use crate::protocol::status::Link;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::TableSlots;
 use haypile_storage::binlog::Lsn;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

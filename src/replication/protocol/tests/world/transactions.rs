@@ -7,7 +7,7 @@ use crate::protocol::wire::Record;
 use haypile_base::slot::ShardId;
 use haypile_storage::binlog::{Lsn, Participant, Txn};
 use haypile_storage::store::effects::Operation;
-use rand::Rng;
+use rand::RngExt;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -151,7 +151,8 @@ fn listed(text: &str) -> Result<Vec<String>, String> {
     let (mut base, mut added) = (Vec::new(), Vec::new());
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<&str> = line.split(' ').collect();
-        let value = |name: &str| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        let value =
+            |name: &str| words.as_chunks().0.iter().find(|[key, _]| *key == name).map(|&[_, value]| value);
         let (Some(file), Some(number), Some(kind)) = (value("file"), value("seq"), value("type")) else {
             return Err(line.into());
         };
