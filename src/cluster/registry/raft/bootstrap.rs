@@ -264,18 +264,22 @@ mod tests {
         member
     }
 
+    async fn three(dir: &Path) -> (Vec<String>, [Arc<Member>; 3]) {
+        let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+        for _ in 0..3 {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+            servers.push(listener.local_addr().expect("it is bound").to_string());
+            listeners.push(listener);
+        }
+        let members = ["a", "b", "c"].map(|name| start(&dir.join(name), &servers, listeners.remove(0)));
+        (servers, members)
+    }
+
     #[tokio::test]
     async fn a_leader_stays_a_voter_when_a_new_node_has_its_earlier_address() {
         let test = async {
             let dir = tempfile::tempdir().expect("there is a temporary directory");
-            let (mut listeners, mut servers) = (Vec::new(), Vec::new());
-            for _ in 0..3 {
-                let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-                servers.push(listener.local_addr().expect("it is bound").to_string());
-                listeners.push(listener);
-            }
-            let [new, other, leader] = ["new", "other", "leader"]
-                .map(|name| start(&dir.path().join(name), &servers, listeners.remove(0)));
+            let (servers, [new, other, leader]) = three(dir.path()).await;
             // The leader has swapped addresses with a member that has also lost its directory, and so is `new` now.
             let lost: Id = 0;
             let logged = [leader.id, other.id, lost].into_iter().zip(servers.iter().map(BasicNode::new));
@@ -298,6 +302,29 @@ mod tests {
             let voters = other.logged_voters();
             assert_eq!(voters.sets, [BTreeSet::from([new.id, other.id, leader.id])]);
             assert_eq!(voters.addresses[&leader.id], servers[2]);
+        };
+        LocalSet::new().run_until(test).await;
+    }
+
+    #[tokio::test]
+    async fn a_leader_whose_disk_takes_nothing_is_replaced() {
+        let test = async {
+            let dir = tempfile::tempdir().expect("there is a temporary directory");
+            let (servers, members) = three(dir.path()).await;
+            let ids = members.iter().map(|member| member.id);
+            let logged = BTreeMap::from_iter(ids.zip(servers.iter().map(BasicNode::new)));
+            members[0].raft.initialize(logged).await.expect("it is new");
+            for member in &members {
+                let wait = member.raft.wait(Some(PATIENCE));
+                wait.applied_index_at_least(Some(1), "all is written").await.expect("one leads");
+            }
+            let leader = members[0].metrics().current_leader.expect("one leads");
+            let (leaders, others): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.id == leader);
+            leaders[0].store.pretend_to_lag();
+            let wait = others[0].raft.wait(Some(Duration::from_secs(20)));
+            let elected =
+                wait.metrics(|now| now.current_leader.is_some_and(|id| id != leader), "another leads");
+            elected.await.expect("the first one is silent");
         };
         LocalSet::new().run_until(test).await;
     }

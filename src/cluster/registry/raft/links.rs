@@ -1,6 +1,7 @@
 //! Connections to the nodes that keep the registry, both for Raft itself and for the registry's clients.
 
 use super::state::{Snapshot, State};
+use super::store::Store;
 use super::types::{Types, Vote};
 use super::{ANSWER_WAIT, Envelope, Id, RegistryRequest, RegistryResponse, RegistryUrl, checks};
 use haypile_base::slot::assignment::Peer;
@@ -118,10 +119,11 @@ impl Links {
     }
 }
 
-pub struct Network(pub Arc<Links>);
+pub struct Network(pub Arc<Links>, pub Store);
 
 pub struct Link {
     links: Arc<Links>,
+    store: Store,
     to: Id,
     address: String,
 }
@@ -130,12 +132,16 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, to: Id, node: &BasicNode) -> Link {
-        Link { links: self.0.clone(), to, address: node.addr.clone() }
+        Link { links: self.0.clone(), store: self.1.clone(), to, address: node.addr.clone() }
     }
 }
 
 impl Link {
     async fn ask_within(&self, ask: RegistryRequest, wait: &RPCOption) -> io::Result<RegistryResponse> {
+        // Such a leader refuses all requests, and its heartbeats would keep the others from electing another one.
+        if self.store.lags() {
+            return Err(io::Error::other("this node's disk does not take what the registry writes"));
+        }
         let (url, logged) = (&self.links.url, (self.to, self.address.clone()));
         let moved =
             url.known().moved.get(&logged).filter(|(_, heard)| heard.elapsed() < MOVED_SILENCE_MAX).cloned();

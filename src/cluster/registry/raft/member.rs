@@ -50,7 +50,7 @@ pub struct Member {
     pub links: Arc<Links>,
     pub id: Id,
     pub raft: Raft<Types, Store>,
-    store: Store,
+    pub(super) store: Store,
     /// On the leader: when each lease was last renewed.
     heard: Mutex<BTreeMap<String, Instant>>,
     /// Held while the members change.
@@ -108,7 +108,7 @@ impl Member {
             max_payload_entries: ENTRIES_AT_ONCE,
             // A new member votes only once it has caught up. Before that it could hold up all the others.
             replication_lag_threshold: 0,
-            // A member may come back with an older file. For the same reason, a former leader stands only after `restart`.
+            // A member may come back with an older file, so a former leader too must first have its log confirmed.
             allow_log_reversion: Some(true),
             enable_leader_restore: Some(false),
             // A member that is back must hear of the leader before it stands for election.
@@ -117,7 +117,7 @@ impl Member {
         };
         let (id, config) = (store.id(), config.validate().map_err(|error| error.to_string())?);
         let links = Links::new(url.clone());
-        let network = Network(links.clone());
+        let network = Network(links.clone(), store.clone());
         let raft = Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
         let (heard, changing, wanted, steps_down, trouble, ahead_at) = Default::default();

@@ -299,6 +299,11 @@ impl Store {
         since.is_some_and(|since| since.elapsed() > WRITE_MAX)
     }
 
+    #[cfg(test)]
+    pub fn pretend_to_lag(&self) {
+        *locked(&self.busy_since) = Some(Instant::now() - 2 * WRITE_MAX);
+    }
+
     /// The size of the values in the log, which is in memory.
     pub fn log_bytes(&self) -> usize {
         let size = |entry: &Entry| match &entry.payload {
