@@ -367,9 +367,15 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
     assert!(is_refused(client.ask(&format!("RENAME {a} {b}new"))));
     // A script that adds no data goes on, but stops short of the space for deletions.
     let touch = "for _, key in ipairs(KEYS) do redis.call('pexpire', key, 1e9 + ARGV[1]) end";
-    let touch = |at: usize| client.must(&args!["EVAL", touch, "2", a, format!("{b}0"), at.to_string()]);
-    let mut others = (0..2_000).map(touch).enumerate().filter(|(_, said)| *said != Value::NilBulk);
-    assert!(others.next().is_some_and(|(_, said)| is_refused(said)));
+    let touch_until_refused = |key: usize| {
+        let (mut client, key) = (cluster.nodes[0].client(), key.to_string());
+        let [own, full] = [&a, &b].map(|tag| format!("{tag}{key}"));
+        assert_eq!(client.ask(&format!("SET {own} 1")), Value::ok());
+        let touch = |at: usize| client.must(&args!["EVAL", touch, "2", own, full, at.to_string()]);
+        assert!((0..2_000).map(touch).find(|said| *said != Value::NilBulk).is_some_and(is_refused));
+    };
+    // Several clients write more in one tick than that space would take.
+    thread::scope(|scope| (0..8).for_each(|key| drop(scope.spawn(move || touch_until_refused(key)))));
     assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }
 

@@ -7,7 +7,7 @@ use super::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence}
 use super::damage::SharedDamage;
 use super::disk_use::DiskUse;
 use super::incomplete::{SharedIncomplete, SharedSlots};
-use crate::shard::state::AcceptedWrites;
+use crate::shard::state::{AcceptedWrites, Shard};
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::{ShardId, TableId};
 use haypile_storage::binlog::Lsn;
@@ -305,8 +305,10 @@ impl Published {
         of.unwrap_or(AcceptedWrites::Nothing)
     }
 
-    pub(crate) fn set_takes_only_deletions(&self, shard: ShardId, takes: bool) {
-        self.takes_only_deletions[usize::from(shard.0)].store(takes, Ordering::Relaxed);
+    /// Publishes which writes a shard has space for.
+    pub(crate) fn set_space(&self, shard: &Shard) {
+        self.set_accepted_writes(shard.id, shard.accepted_writes());
+        self.takes_only_deletions[usize::from(shard.id.0)].store(shard.takes_only_deletions(), Ordering::Relaxed);
     }
 
     /// Internal: whether a shard's full disk has no space left for commands like LPOP and EXPIRE.

@@ -224,9 +224,7 @@ impl Owner {
             }
             self.drop_expired_fields(at);
             self.resume_writes_if_possible(at);
-            let shard = &self.local[at].shard;
-            self.context.published.set_accepted_writes(shard.id, shard.accepted_writes());
-            self.context.published.set_takes_only_deletions(shard.id, shard.takes_only_deletions());
+            self.context.published.set_space(&self.local[at].shard);
         }
         Ok(())
     }
@@ -385,6 +383,10 @@ impl Owner {
             local.watermarks().check();
             replication.give_snapshots(local, context);
             let shard = &mut local.shard;
+            // Until the next tick, others could use up the space that is kept for deletions.
+            if shard.log_full() {
+                context.published.set_space(shard);
+            }
             if shard.acknowledged().is_some() {
                 context.published.set_needs_replicas(shard.id, shard.needs_replicas_upto());
             }

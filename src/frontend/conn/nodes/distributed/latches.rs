@@ -2,7 +2,7 @@
 
 use super::messages::{Failure, Found, GARBLED, Key, Mode, TableSlot, too_large};
 use super::sessions::{Held, Session};
-use super::shards::{self, Latching};
+use super::shards::{self, Growth, Latching};
 use crate::conn::core::Core;
 use crate::conn::scope::with_core;
 use crate::conn::tasks::unless;
@@ -233,10 +233,10 @@ impl Latches {
         &self,
         origin: Origin,
         effects: Vec<Effect>,
-        adds: bool,
+        growth: Growth,
     ) -> Result<Vec<ShardId>, Failure> {
         self.check_writable(&effects);
-        shards::commit(self.session.id, (origin, effects), &self.ends, adds).await
+        shards::commit(self.session.id, (origin, effects), &self.ends, growth).await
     }
 
     /// Asserts that nothing else can change the keys of these effects, and that they may be logged here.

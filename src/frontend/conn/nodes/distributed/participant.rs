@@ -5,6 +5,7 @@ use super::messages::{Answer, Failure, GARBLED, Mode, Refused, Request, Response
 use super::prepared::{self, PreparedTransaction};
 use super::records::{self, Decision, PrepareRecord, Prepared};
 use super::sessions::{Phase, Session};
+use super::shards::Growth;
 use super::{decisions, listeners, reads, shards, unprepared};
 use crate::conn::scope::{now_ms, on_cores, with_core};
 use crate::conn::tasks::unless;
@@ -188,6 +189,7 @@ impl Participant {
         self.latches.check_writable(&work.effects);
         self.enter(Phase::Preparing);
         let (id, Work { origin, effects, refused, events }) = (self.latches.session.id, work);
+        let growth = Growth::of(&effects, refused != Refused::Never);
         let mut by_slot: BTreeMap<TableSlot, Vec<Effect>> = BTreeMap::new();
         effects
             .into_iter()
@@ -200,7 +202,7 @@ impl Participant {
             rows.extend(stored);
             slots.push(Prepared { at, record, names });
         }
-        let logged = self.latches.write(origin, rows, refused != Refused::Never).await;
+        let logged = self.latches.write(origin, rows, growth).await;
         if !matches!(logged, Err(Failure::Error { .. })) {
             self.prepared = Some(PreparedTransaction { id, slots, events, outcome: None });
         }
@@ -252,7 +254,7 @@ impl Participant {
     async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {
         self.begin_write(&work, &prepared)?;
         let (session, Work { origin, mut effects, refused, events }) = (self.latches.session.clone(), work);
-        let (id, adds) = (session.id, refused != Refused::Never);
+        let (id, growth) = (session.id, Growth::of(&effects, refused != Refused::Never));
         let home = effects.first().map(|first| (first.table, first.slot)).filter(|_| !prepared.is_empty());
         let decision = home.map(|home| {
             let name = |part| with_core(|core| decisions::name_of(core, home, id, DECISION + part));
@@ -266,7 +268,7 @@ impl Participant {
         let needs_copies = decision.is_some() || !effects.iter().all(is_async);
         // After a failure, `serve` ends this phase before anything else runs: the session is removed, or is in doubt.
         self.enter(Phase::Deciding);
-        let shards = self.latches.write(origin, effects, adds).await?;
+        let shards = self.latches.write(origin, effects, growth).await?;
         self.decision = decision;
         sometimes!(DecisionNotCopied, home.is_some());
         if needs_copies {

@@ -6,6 +6,7 @@ use super::messages::{Failure, Key};
 use super::records::{self, Prepared, Stored};
 use super::scope::{self, new_id};
 use super::sessions::{Coordinator, Phase};
+use super::shards::Growth;
 use super::{decisions, shards};
 use crate::conn::scope::{now_ms, sleep, until, with_core};
 use crate::conn::tasks::unless;
@@ -59,7 +60,7 @@ impl PreparedTransaction {
             effects.extend(record.effects.iter().filter(|_| commits).cloned());
             effects.extend(records::delete(*at, names));
         }
-        latches.write(origin, effects, false).await?;
+        latches.write(origin, effects, Growth::Nothing).await?;
         sometimes!(FinishNotCopied, commits);
         self.slots.clear();
         publish(self.events.drain(..).filter(|_| commits).collect());

@@ -160,13 +160,34 @@ pub(super) async fn read<T: Send + 'static>(
     })
 }
 
+/// What a write adds to the data. A shard could not tell that from a prepare record, or from the rest of a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Growth {
+    /// It only deletes, or takes the place of its prepare records.
+    Nothing,
+    /// As LPOP and EXPIRE. A full disk takes it, but not into the space for deletions.
+    Little,
+    /// Large work may be refused because of a bound on the disk.
+    Data,
+}
+
+impl Growth {
+    /// `adds`: the command may add data.
+    pub fn of(effects: &[Effect], adds: bool) -> Growth {
+        match adds {
+            true => Growth::Data,
+            false if effects.iter().all(|effect| effect.change.deletes()) => Growth::Nothing,
+            false => Growth::Little,
+        }
+    }
+}
+
 /// Applies effects atomically, and returns their shards. `ends` has the ends of the logs while the keys were latched.
-/// `adds`: large work may be refused because of a bound on the disk.
 pub(super) async fn commit(
     session: u64,
     (origin, effects): (Origin, Vec<Effect>),
     ends: &BTreeMap<ShardId, Lsn>,
-    adds: bool,
+    growth: Growth,
 ) -> Result<Vec<ShardId>, Failure> {
     let is_large = is_large(&effects);
     let works = with_core(|core| compute::split(effects, &core.node.map));
@@ -178,14 +199,15 @@ pub(super) async fn commit(
             origin,
             operations: effects.into_iter().map(Operation::Effect).collect(),
         };
-        // Only encoded work can tell a full disk that the rows which it stores add no data.
-        let needs_telling = !adds
-            && core.owner.context.published.any_full()
-            && works.values().any(|effects| !work(effects.clone()).deletes());
+        // Only encoded work can tell that to a full disk.
+        let needs_telling = growth == Growth::Little && core.owner.context.published.any_full();
         let step = if is_large || needs_telling {
             let works = works.into_iter().map(|(shard, effects)| (shard, (Vec::new(), effects))).collect();
             let mut works = compute::encode_works(origin, works);
-            works.iter_mut().for_each(|(_, work)| work.adds &= adds);
+            for (_, work) in &mut works {
+                work.adds &= growth == Growth::Data;
+                work.deletes &= !needs_telling;
+            }
             let (work, parts) = with_participants(works, ends);
             Step::CommitLarge { gather: steps.id, shard, work, parts }
         } else {

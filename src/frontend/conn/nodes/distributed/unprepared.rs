@@ -177,8 +177,8 @@ async fn write(id: u64, effects: Vec<Effect>, adds: bool, awaits_copies: bool) -
         }
         sleep(ROOM_WAIT_MS / 100).await;
     }
-    let shards: Vec<ShardId> =
-        shards::commit(id, (Origin::UNPREPARED, effects), &BTreeMap::new(), adds).await?;
+    let growth = shards::Growth::of(&effects, adds);
+    let shards = shards::commit(id, (Origin::UNPREPARED, effects), &BTreeMap::new(), growth).await?;
     if !awaits_copies {
         return Ok(());
     }
