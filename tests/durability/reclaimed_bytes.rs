@@ -124,6 +124,24 @@ fn strings_that_are_overwritten_give_their_space_back() {
     shrinks_to(&server, MIB);
 }
 
+/// The garbage among the blobs would be too little by itself.
+#[test]
+fn few_blobs_give_their_space_back_with_the_other_values() {
+    let (mut server, _) = filled(|client| {
+        fill(client, "k", 0..300, 60_000, &[]);
+        // An emptied table asks for a flush. That writes the values in place, and only the next writes blobs.
+        for line in ["SELECT 1", "SET other 1", "FLUSHDB", "SELECT 0"] {
+            assert_eq!(client.ask(line), Value::ok());
+        }
+        eventually("they are flushed", || client.info("file_bytes") > 300 * 60_000);
+        fill(client, "k", 300..345, 60_000, &[]);
+    });
+    overwrite(&server, 0..345);
+    server.terminate();
+    server.restart();
+    shrinks_to(&server, MIB);
+}
+
 #[test]
 fn expired_fields_and_trimmed_entries_give_their_space_back() {
     let (server, file_bytes) = filled(|client| {

@@ -23,6 +23,8 @@ const PREFIX_MAX_BYTES: usize = 256;
 const PLACE_BYTES: u64 = 8 << 10;
 /// A probe does not pass more deleted or overwritten entries.
 const SKIPPED_MAX: u64 = 64;
+/// A family that has less than this part of a survey's minimum is not worth its probes.
+const PART_OF_MINIMUM: u64 = 16;
 /// A family is compacted in at most so many parts. A smaller part would rewrite the same files as its neighbours.
 const PARTS_MAX: u64 = 16;
 const PART_MIN_BYTES: u64 = 128 << 20;
@@ -93,12 +95,14 @@ impl Survey {
 pub struct Surveyor(pub Files);
 
 impl Surveyor {
-    /// Probes each family of rows, elements or blobs that has at least `min_bytes`. A probe takes a few milliseconds.
+    /// Probes the families of rows, elements and blobs, if they have at least `min_bytes` together. A probe takes a few
+    /// milliseconds.
     pub fn survey(&self, probes: u64, min_bytes: u64) -> Result<Vec<Survey>, StoreError> {
-        let mut surveys = Vec::new();
-        for family in self.0.open.db.existing(Family::ALL).filter(|family| *family != Family::Time) {
-            let file_bytes = self.bytes_between(family, &[], &END);
-            if file_bytes >= min_bytes {
+        let families = self.0.open.db.existing(Family::ALL).filter(|family| *family != Family::Time);
+        let sizes: Vec<_> = families.map(|family| (family, self.bytes_between(family, &[], &END))).collect();
+        let (all_bytes, mut surveys) = (sizes.iter().map(|(_, bytes)| bytes).sum::<u64>(), Vec::new());
+        for (family, file_bytes) in sizes {
+            if all_bytes >= min_bytes && file_bytes >= min_bytes.div_ceil(PART_OF_MINIMUM) {
                 let probe = |number| {
                     let end =
                         self.key_behind(family, (number * file_bytes + fastrand::u64(..file_bytes)) / probes);

@@ -23,7 +23,7 @@ const BLOB_GARBAGE_PARTS: u64 = 3;
 const QUIET_GARBAGE_PARTS: u64 = 16;
 const QUIET_MIN_MS: u64 = 120_000;
 const QUIET_LOG_MAX_BYTES: u64 = 1 << 20;
-/// Less garbage than this is not worth a flush and a compaction.
+/// Less garbage than this in all families together is not worth a flush and a compaction.
 const GARBAGE_MIN_BYTES: u64 = 4 << 20;
 /// A few probes show whether there is garbage, and many show how much.
 const FEW_PROBES: u64 = 16;
@@ -208,18 +208,21 @@ impl Reclaim {
             Probed::Overwritten => is_quiet,
             probed => is_deleted(&shard.data.hot, probed),
         };
-        let has_one_in = |parts: u64, family: &Survey| {
-            let found = family.probes().filter(|probed| is_garbage(probed)).count() as u64;
-            found * parts >= probes && family.file_bytes / probes * found >= GARBAGE_MIN_BYTES
+        let found = |family: &Survey| family.probes().filter(|probed| is_garbage(probed)).count() as u64;
+        // The families with so large a part of garbage, if they have enough of it together.
+        let with_one_in = |parts: &dyn Fn(&Survey) -> u64| {
+            let chosen: Vec<_> = families.iter().filter(|of| found(of) * parts(of) >= probes).collect();
+            let bytes: u64 = chosen.iter().map(|of| of.file_bytes / probes * found(of)).sum();
+            if bytes >= GARBAGE_MIN_BYTES { chosen } else { Vec::new() }
         };
-        let any_has_one_in = |parts| families.iter().any(|family| has_one_in(parts, family));
+        let any_has_one_in = |parts| !with_one_in(&|_| parts).is_empty();
         let is_thorough = is_quiet && (self.has_rest || monotonic_ms >= self.idle_from_ms);
-        let is_worth = |family: &&Survey| {
-            let when_busy = if family.is_of_blobs() { BLOB_GARBAGE_PARTS } else { GARBAGE_PARTS };
-            has_one_in(if is_thorough { QUIET_GARBAGE_PARTS } else { when_busy }, family)
-        };
-        let parts: Vec<_> =
-            families.iter().filter(is_worth).flat_map(|family| family.parts(is_garbage)).collect();
+        let worth = with_one_in(&|family| match (is_thorough, family.is_of_blobs()) {
+            (true, _) => QUIET_GARBAGE_PARTS,
+            (false, true) => BLOB_GARBAGE_PARTS,
+            (false, false) => GARBAGE_PARTS,
+        });
+        let parts: Vec<_> = worth.iter().flat_map(|family| family.parts(is_garbage)).collect();
         self.last = if all().any(is_garbage) { Finding::Garbage } else { Finding::Nothing };
         if probes == FEW_PROBES {
             self.next_ms = if self.last == Finding::Garbage { monotonic_ms } else { self.next_ms };
@@ -228,7 +231,7 @@ impl Reclaim {
             self.stage = Stage::Waiting(parts, if needs_flush { flusher.request() } else { 0 });
             (self.tries, self.has_rest) = (self.tries + 1, any_has_one_in(GARBAGE_PARTS));
             self.is_behind = !shard.lacks_flush_space()
-                && families.iter().any(|family| family.is_of_blobs() && has_one_in(2, family));
+                && !with_one_in(&|family| if family.is_of_blobs() { 2 } else { 0 }).is_empty();
         } else if !is_thorough && any_has_one_in(QUIET_GARBAGE_PARTS) {
             // Not settled: surveys go on until the shard has been quiet long enough to compact for so little garbage.
         } else if is_unchanged && !all().any(|probed| *probed == Probed::Pinned) {

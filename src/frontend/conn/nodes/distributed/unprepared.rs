@@ -12,7 +12,6 @@ use bytes::Bytes;
 use crossbeam_channel::{Sender, bounded, unbounded};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits::large_values::{HINDERS_MAX_MS, REQUEST_MS, ROOM_WAIT_MS};
-use haypile_base::slot::ShardId;
 use haypile_base::util::locked;
 use haypile_engine::shard::encoded::size_bytes;
 use haypile_engine::shard::latch::LatchTarget;
