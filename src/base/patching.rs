@@ -27,11 +27,21 @@ impl Conditions {
 static CONDITIONS: Mutex<Conditions> =
     Mutex::new(Conditions { setting: BinlogPatches::Auto, has_file: false, readers: 0 });
 static IS_ON: AtomicBool = AtomicBool::new(false);
+static ALL_NODES_READ_PREPARED: AtomicBool = AtomicBool::new(false);
 
 /// Takes no lock.
 #[inline]
 pub fn is_on() -> bool {
     IS_ON.load(Relaxed)
+}
+
+/// Whether transactions over nodes get patches too. Any node of the cluster may have to finish their prepare records.
+pub fn is_on_over_nodes() -> bool {
+    is_on() && ALL_NODES_READ_PREPARED.load(Relaxed)
+}
+
+pub fn set_all_nodes_read_prepared(all_do: bool) {
+    ALL_NODES_READ_PREPARED.store(all_do, Relaxed);
 }
 
 /// Reads or changes the conditions.

@@ -28,11 +28,14 @@ struct EntryWithId {
     /// Its version knows the unprepared elements of large values.
     #[serde(default)]
     unprepared: bool,
+    /// Its version reads prepare records with patches.
+    #[serde(default)]
+    prepared_patches: bool,
 }
 
 /// What a node writes about itself below `NODES`.
 pub fn entry_text(entry: Entry, raft_id: Option<u64>, lossy: bool) -> String {
-    to_json(&EntryWithId { entry, raft_id, lossy, unprepared: true })
+    to_json(&EntryWithId { entry, raft_id, lossy, unprepared: true, prepared_patches: true })
 }
 
 fn entries_with_ids(found: &All) -> Result<BTreeMap<&str, EntryWithId>, String> {
@@ -44,6 +47,12 @@ fn entries_with_ids(found: &All) -> Result<BTreeMap<&str, EntryWithId>, String> 
 #[doc(hidden)]
 pub fn any_lacks_unprepared(found: &All) -> Result<bool, String> {
     Ok(entries_with_ids(found)?.values().any(|node| !node.unprepared))
+}
+
+/// Internal: whether all nodes have a version that reads prepare records with patches.
+#[doc(hidden)]
+pub fn all_read_prepared_patches(found: &All) -> Result<bool, String> {
+    Ok(entries_with_ids(found)?.values().all(|node| node.prepared_patches))
 }
 
 /// The cluster chooses once it has begun, and has no node of an earlier version.

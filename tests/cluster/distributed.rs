@@ -8,6 +8,7 @@ use haypile_tests::harness::{Client, Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, metrics};
 use haypile_tests::scripts::check;
+use haypile_tests::small_changes::{self, change_after, change_all, make_all};
 use haypile_tests::{args, repository};
 use rand::seq::IndexedRandom;
 use std::collections::BTreeSet;
@@ -112,6 +113,31 @@ fn values_of_any_size_move_between_nodes() {
     assert_eq!(client.ask(&format!("COPY {b}z {c}z")), Value::Int(1));
     assert_eq!(client.ask(&format!("ZCOUNT {c}z 3 3")), Value::Int(10_000));
     assert_eq!(client.ask("DBSIZE"), Value::Int(5));
+}
+
+/// A transaction that only reads on other nodes needs no prepare record. Each limit is below the size of the values.
+#[test]
+fn a_small_change_in_a_transaction_over_nodes_logs_few_bytes() {
+    let (cluster, [a, b, c]) = spread(&["--cluster-copies", "1"]);
+    let alone = Server::start(Options::shards(1));
+    let logged = || cluster.nodes.iter().map(|node| node.client().info("log_bytes")).sum::<u64>();
+    let mut client = cluster.nodes[0].client();
+    make_all(&mut client);
+    let mut large = Vec::new();
+    for (command, rounds, max_bytes) in [("GET", 10..20, 500), ("INCR", 20..30, 2_000)] {
+        for key in small_changes::keys() {
+            let (before, others) = (logged(), format!("{command} {a};{command} {b};{command} {c}"));
+            rounds.clone().for_each(|round| change_after(&mut client, &others, key, round));
+            let each = (logged() - before) / rounds.len() as u64;
+            large.extend((each > max_bytes).then_some((command, key, each)));
+        }
+    }
+    assert_eq!(large, []);
+    make_all(&mut alone.client());
+    change_all(&mut alone.client(), 10..30);
+    for key in small_changes::keys() {
+        assert_eq!(client.must(&args!["DUMP", key]), alone.client().must(&args!["DUMP", key]), "{key}");
+    }
 }
 
 #[test]

@@ -345,7 +345,8 @@ fn one_of_two_copies_continues_alone_although_the_disk_of_the_witness_is_full() 
 #[test]
 fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
     let Some(disk) = SmallDisk::mount(64, 16) else { return };
-    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB"]);
+    let (mut cluster, [a, b, _]) =
+        spread(&["--cluster-copies", "1", "--binlog-segment-bytes", "1MiB", "--binlog-patches", "no"]);
     move_to(&mut cluster.nodes[1], &disk);
     let mut client = cluster.nodes[0].client();
     eventually("it serves", || client.ask(&format!("MSET {a} 1 {b} 1")) == Value::ok());
@@ -387,12 +388,17 @@ fn a_cluster_that_crashes_as_a_whole_finishes_its_transactions() {
             let keys = [&a, &b, &c].map(|tag| format!("{tag}{number}"));
             let transaction = [
                 args!["MULTI"],
-                args!["INCR", keys[0]],
-                args!["INCR", keys[1]],
-                args!["INCR", keys[2]],
+                args!["HINCRBY", keys[0], "count", "1"],
+                args!["HINCRBY", keys[1], "count", "1"],
+                args!["HINCRBY", keys[2], "count", "1"],
                 args!["EXEC"],
             ];
             let mut client = cluster.nodes[number % 3].client();
+            // The prepare records of the large ones have patches.
+            for key in keys.iter().filter(|_| number % 2 == 0) {
+                let pad = args!["HSETNX", key, "notes", noise(number, 3_000)];
+                eventually("the key is served", || client.must(&pad).int().is_some());
+            }
             eventually("the nodes serve", || client.must_all(&transaction)[4].items().len() == 3);
             let counts = client.must_all(&transaction).remove(4);
             assert!(counts.items().iter().all(|count| *count == counts.items()[0]), "{counts:?}");

@@ -70,8 +70,13 @@ pub fn change(client: &mut Client, key: &str, round: usize) {
 
 /// The same in a transaction that writes on both of two shards.
 pub fn change_on_two_shards(client: &mut Client, key: &str, round: usize) {
+    change_after(client, "INCR {low};INCR {red}", key, round);
+}
+
+/// The same in a transaction that begins with other commands, which are separated by semicolons.
+pub fn change_after(client: &mut Client, others: &str, key: &str, round: usize) {
     let line = changing(key, round).replace("MULTI;", "").replace(";EXEC", "");
-    run(client, &format!("MULTI;INCR {{low}};INCR {{red}};{line};EXEC"));
+    run(client, &format!("MULTI;{others};{line};EXEC"));
 }
 
 fn changing(key: &str, round: usize) -> String {

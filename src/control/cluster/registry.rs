@@ -321,6 +321,7 @@ impl Poller {
         cluster.outsiders.replace(outsiders);
         paging::with_conditions(|of| of.cluster_agrees = pages);
         cluster.cores.published.set_earlier_peers(voters::any_lacks_unprepared(found)?);
+        haypile_base::patching::set_all_nodes_read_prepared(voters::all_read_prepared_patches(found)?);
         let distributed = std::mem::replace(&mut cluster.stored.borrow_mut().distributes, distributes);
         if nodes != cluster.stored.borrow().nodes || distributed != distributes {
             cluster.stored.borrow_mut().nodes = nodes;

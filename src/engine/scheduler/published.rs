@@ -308,7 +308,8 @@ impl Published {
     /// Publishes which writes a shard has space for.
     pub(crate) fn set_space(&self, shard: &Shard) {
         self.set_accepted_writes(shard.id, shard.accepted_writes());
-        self.takes_only_deletions[usize::from(shard.id.0)].store(shard.takes_only_deletions(), Ordering::Relaxed);
+        self.takes_only_deletions[usize::from(shard.id.0)]
+            .store(shard.takes_only_deletions(), Ordering::Relaxed);
     }
 
     /// Internal: whether a shard's full disk has no space left for commands like LPOP and EXPIRE.

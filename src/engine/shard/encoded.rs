@@ -13,6 +13,7 @@ use haypile_storage::store::tx::{Change, Effect, EncodedElements};
 const SMALL_BODY_MAX_BYTES: usize = 32 << 10;
 
 /// What a command on several shards, or on whole tables, does to one shard.
+#[derive(Debug, PartialEq)]
 pub struct ShardWork {
     pub origin: Origin,
     /// An effect may be followed by its patch, which the log can take instead.
@@ -20,8 +21,10 @@ pub struct ShardWork {
 }
 
 impl ShardWork {
-    /// What the log gets. A patch that follows no effect, because recovery has lost its base, is logged in any case.
-    pub(super) fn logged(&self, takes_patches: bool) -> impl Iterator<Item = &Operation> {
+    /// Internal: what the log gets. A patch that follows no effect, because recovery has lost its base, is logged in any
+    /// case.
+    #[doc(hidden)]
+    pub fn logged(&self, takes_patches: bool) -> impl Iterator<Item = &Operation> {
         let is_pair = |one: &Operation, next: &Operation| match (one, next) {
             (Operation::Effect(effect), Operation::Patch(patch)) => is_same_place(effect, patch),
             _ => false,
@@ -29,6 +32,15 @@ impl ShardWork {
         self.operations
             .chunk_by(is_pair)
             .filter_map(move |of| if takes_patches { of.last() } else { of.first() })
+    }
+
+    /// Internal: see `is_large`.
+    #[doc(hidden)]
+    pub fn is_large(&self) -> bool {
+        are_large(self.operations.iter().filter_map(|operation| match operation {
+            Operation::Effect(effect) => Some(effect),
+            Operation::Patch(_) | Operation::SlotWide(_) => None,
+        }))
     }
 
     /// Whether it only deletes. So does the end of a distributed transaction: its effects take the place of its prepare
@@ -162,8 +174,12 @@ impl Encoded {
 
 /// Whether these effects are more than one turn may commit.
 pub fn is_large(effects: &[Effect]) -> bool {
-    effects.len() > Knob::CommitOps.lower(COMMIT_OPS_MAX)
-        || effects.iter().map(size_bytes).sum::<usize>() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
+    are_large(effects.iter())
+}
+
+fn are_large<'e>(effects: impl Iterator<Item = &'e Effect> + Clone) -> bool {
+    effects.clone().count() > Knob::CommitOps.lower(COMMIT_OPS_MAX)
+        || effects.map(size_bytes).sum::<usize>() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
 }
 
 /// Internal: whether a full disk can prepare these effects of a command that adds no data. They create no key, as RENAME

@@ -9,6 +9,7 @@ use super::encoded::is_large;
 use super::files_in_memory::known;
 use super::hot::{KnownRow, RowNameRef};
 use super::slot_table::NONE;
+use super::snapshot::SnapshotSource;
 use bytes::Bytes;
 use haypile_base::limits::patches::{FLUSHED_PATCH_MIN_BYTES, PATCH_MIN_BYTES, PATCHES_PER_RECORD_MAX};
 use haypile_base::{buggify, invariant, patching};
@@ -29,6 +30,15 @@ pub(crate) enum Place {
 }
 
 impl Place {
+    fn of(generation: Generation, effect: &Effect) -> Place {
+        match &effect.change {
+            Change::Element { version, sub, .. } => {
+                Place::Element(ElementKey::new(generation, &effect.name, *version, sub))
+            }
+            Change::Put(_) | Change::Delete => Place::Row(generation, effect.name.to_bytes()),
+        }
+    }
+
     pub fn wanted(&self) -> Wanted {
         match self {
             Place::Row(generation, name) => Wanted::row(*generation, name),
@@ -43,17 +53,20 @@ impl Place {
         }
     }
 
-    /// May wait for the disk.
+    /// May wait for the disk. A lost base counts as absent.
     pub fn read(&self, files: &View<'_>) -> Result<Option<Bytes>, StoreError> {
-        let found = match self {
+        match self.read_unless_lost(files) {
+            Err(StoreError::Lost) => Ok(None),
+            found => found,
+        }
+    }
+
+    fn read_unless_lost(&self, files: &View<'_>) -> Result<Option<Bytes>, StoreError> {
+        match self {
             Place::Row(generation, name) => {
                 files.row(*generation, name).map(|row| known(Ok(row)).flatten().and_then(patch::base_of))
             }
             Place::Element(key) => files.element(key).map(|element| known(Ok(element)).flatten()),
-        };
-        match found {
-            Err(StoreError::Lost) => Ok(None),
-            found => found,
         }
     }
 }
@@ -70,6 +83,11 @@ fn has_base(effect: &Effect) -> bool {
         Change::Element { .. } => effect.existed != Some(false),
         _ => effect.existed == Some(true),
     }
+}
+
+/// Whether `with_patches` would look for a patch of this effect.
+pub fn may_get_patch(effect: &Effect) -> bool {
+    has_base(effect) && large_value(effect).is_some()
 }
 
 /// The patch that gives `new`, the value of an effect. `stored` finds a base that no `earlier` effect has written.
@@ -115,19 +133,23 @@ pub fn with_patches(effects: &[Effect], source: &mut dyn Source) -> Option<Vec<O
     })
 }
 
+/// Turns the patches of a prepare record into effects, and waits for the disk to do so. The keys have been latched since the
+/// record was logged, so only a salvage can have removed a base. Such a patch stays.
+pub fn resolve_prepared(
+    operations: &mut [Operation],
+    shard: &SnapshotSource<'_, '_>,
+) -> Result<(), StoreError> {
+    let place = |effect: &Effect| Place::of(shard.places.get(effect.table, effect.slot).0, effect);
+    resolve_patches(operations, |effect| place(effect).read_unless_lost(shard.view)).map(drop)
+}
+
 impl Data {
     fn generation_of(&self, effect: &Effect) -> Generation {
         self.slots.get(effect.table, effect.slot).incarnation
     }
 
     pub(crate) fn place(&self, effect: &Effect) -> Place {
-        let generation = self.generation_of(effect);
-        match &effect.change {
-            Change::Element { version, sub, .. } => {
-                Place::Element(ElementKey::new(generation, &effect.name, *version, sub))
-            }
-            Change::Put(_) | Change::Delete => Place::Row(generation, effect.name.to_bytes()),
-        }
+        Place::of(self.generation_of(effect), effect)
     }
 
     /// The value that an effect replaces, as far as memory knows it. Otherwise, where the files have it.

@@ -11,7 +11,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::progress::Progress;
 use haypile_cluster::backups::{Kind, Settings};
 use haypile_control::cluster_backup::items::{Item, Record};
-use haypile_frontend::conn::{committed_effects, prepared_slots};
+use haypile_frontend::conn::{committed_operations, prepared_slots};
 use haypile_replication::archive::fetch::shown;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::store::effects::{BodyReader, Operation, SlotWide};
@@ -174,13 +174,19 @@ impl<'r> Moment<'r> {
             rows.into_iter().map(move |(name, row)| (table, slot, name, row))
         });
         let rows: Vec<_> = rows.collect();
-        let (prepared, effects) = prepared_slots(rows.clone())
-            .zip(committed_effects(rows))
+        let (prepared, operations) = prepared_slots(rows.clone())
+            .zip(committed_operations(rows))
             .ok_or("the record of a transaction over nodes cannot be read")?;
         data.is_in_doubt = prepared.iter().any(|[(table, _), home]| {
             data.tables.contains(table) && set::holds(&self.lacking, home.0, home.1)
         });
-        effects.into_iter().try_for_each(|effect| data.apply_effect(effect, Value::Whole))?;
+        for operation in operations {
+            match operation {
+                Operation::Effect(effect) => data.apply_effect(effect, Value::Whole)?,
+                Operation::Patch(effect) => data.apply_effect(effect, |patch| Value::Patches(vec![patch]))?,
+                Operation::SlotWide(_) => unreachable!("a prepare record has only operations on keys"),
+            }
+        }
         Ok(data)
     }
 

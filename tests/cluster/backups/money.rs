@@ -50,7 +50,8 @@ impl Load {
 
     fn transfer(&self, client: &mut Client) -> Option<()> {
         let [from, to] = [(); 2].map(|()| format!("account{}", rand::random_range(0..ACCOUNTS)));
-        let script = "redis.call('decrby', KEYS[1], ARGV[1]) return redis.call('incrby', KEYS[2], ARGV[1])";
+        let script = "redis.call('hincrby', KEYS[1], 'balance', -ARGV[1])
+            return redis.call('hincrby', KEYS[2], 'balance', ARGV[1])";
         client
             .call(&args!["EVAL", script, "2", from, to, rand::random_range(1..1000).to_string()])
             .ok()?
@@ -71,15 +72,15 @@ impl Load {
 type Moment = (String, RangeInclusive<u64>);
 
 fn check(client: &mut Client, (source, counted): &Moment) {
-    let mut numbers = |name, count| {
-        let replies =
-            client.must_all(&(0..count).map(|at| args!["GET", format!("{name}{at}")]).collect::<Vec<_>>());
+    let mut numbers = |count, read: fn(u64) -> Vec<Vec<u8>>| {
+        let replies = client.must_all(&(0..count).map(read).collect::<Vec<_>>());
         replies
             .iter()
             .map(|reply| reply.said().parse().unwrap_or_else(|_| panic!("{source}: {reply:?}")))
             .collect::<Vec<i64>>()
     };
-    let (accounts, mut counters) = (numbers("account", ACCOUNTS), numbers("counter", COUNTERS));
+    let accounts = numbers(ACCOUNTS, |at| args!["HGET", format!("account{at}"), "balance"]);
+    let mut counters = numbers(COUNTERS, |at| args!["GET", format!("counter{at}")]);
     assert!(
         accounts.iter().sum::<i64>() == 0 && accounts.iter().any(|balance| *balance != 0),
         "{source}: {accounts:?}"
@@ -100,7 +101,10 @@ fn run_bank(options: &Options, dir: &str, count: usize) -> (Vec<Moment>, String)
     let (mut cluster, archive) = (Cluster::start(4, options), format!("{place}/archive"));
     cluster.must("table add bank --consistency majority");
     cluster.must(&format!("config set cluster_archive {archive} cluster_archive_seconds 3"));
-    let opening = (0..ACCOUNTS).map(|at| args!["SET", format!("account{at}"), "0"]);
+    // Every other account is so large that its changes are patches.
+    let notes = |at: u64| "n".repeat(at as usize % 2 * 1_000);
+    let opening =
+        (0..ACCOUNTS).map(|at| args!["HSET", format!("account{at}"), "balance", "0", "notes", notes(at)]);
     run_all(
         &mut in_table(&cluster.nodes[0], BANK),
         &opening.chain([args!["ACL", "SETUSER", "teller", "on", ">pw"]]).collect::<Vec<_>>(),

@@ -11,10 +11,9 @@ use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
 use haypile_base::{invariant, knobs, limits};
 use haypile_commands::command::{ONE_KEY, Spec, flag};
-use haypile_engine::scheduler::messages::{Fetch, Fetched};
+use haypile_engine::scheduler::messages::{Fetch, Fetched, ShardWork};
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_storage::binlog::Lsn;
-use haypile_storage::store::effects::Origin;
 use haypile_storage::store::row::Row;
 use haypile_storage::store::transaction_records::is_record;
 use haypile_storage::store::tx::{Effect, KeyRef, Source};
@@ -217,6 +216,17 @@ impl Latches {
         self.keys.contains(key) && (self.exclusive || !writes)
     }
 
+    /// Whether the session may write the keys of these effects, and they name their slots correctly.
+    pub fn cover(&self, effects: &[Effect]) -> bool {
+        let mut by_key = effects.chunk_by(|a, b| (a.table, a.slot, &a.name) == (b.table, b.slot, &b.name));
+        with_core(|core| {
+            by_key.all(|effects| {
+                let key = (effects[0].table, effects[0].name.to_bytes());
+                self.has(&key, true) && shards::slot_of(&core.owner.context, &key).1 == effects[0].slot
+            })
+        })
+    }
+
     /// Checks that this node has been the primary of the session's slots all the time, and still is.
     pub fn check(&self) -> Result<(), Failure> {
         let is_unsure = self.session.state.borrow().is_abandoned || with_core(|core| core.node.is_lapsed());
@@ -229,19 +239,14 @@ impl Latches {
     }
 
     /// Logs effects atomically: see `shards::commit`.
-    pub async fn write(
-        &self,
-        origin: Origin,
-        effects: Vec<Effect>,
-        growth: Growth,
-    ) -> Result<Vec<ShardId>, Failure> {
-        self.check_writable(&effects);
-        shards::commit(self.session.id, (origin, effects), &self.ends, growth).await
+    pub async fn write(&self, work: ShardWork, growth: Growth) -> Result<Vec<ShardId>, Failure> {
+        self.check_writable(work.operations.iter().map(shards::effect_of));
+        shards::commit(self.session.id, work, &self.ends, growth).await
     }
 
     /// Asserts that nothing else can change the keys of these effects, and that they may be logged here.
-    pub fn check_writable(&self, effects: &[Effect]) {
-        if !knobs::are_on() || effects.is_empty() {
+    pub fn check_writable<'e>(&self, effects: impl ExactSizeIterator<Item = &'e Effect>) {
+        if !knobs::are_on() || effects.len() == 0 {
             return;
         }
         let (id, state) = (self.session.id, self.session.state.borrow());

@@ -17,7 +17,8 @@
 //! A value that is too large for these messages is written during the first step (`unprepared.rs`).
 //!
 //! If only one slot is written, no record is needed. Records are hidden rows of their slots
-//! (`records.rs`), so they reach replicas, new copies and backups like any key.
+//! (`records.rs`), so they reach replicas, new copies and backups like any key. A small change of a large value is
+//! prepared and logged as a patch (`patches.rs`).
 //!
 //! A session without a prepare record ends with its link, or when its node loses a slot of it. One with a record is
 //! then *in doubt*: it keeps its latches, and asks the primary of the home slot (`prepared.rs`). So does a new primary
@@ -45,6 +46,7 @@ pub(crate) mod links;
 mod listeners;
 mod messages;
 mod participant;
+mod patches;
 mod prepared;
 mod reads;
 pub(crate) mod records;

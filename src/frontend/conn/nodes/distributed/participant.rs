@@ -2,6 +2,7 @@
 
 use super::latches::{Latches, lacks_majority};
 use super::messages::{Answer, Failure, GARBLED, Mode, Refused, Request, Response, TableSlot, Work};
+use super::patches::Patches;
 use super::prepared::{self, PreparedTransaction};
 use super::records::{self, Decision, PrepareRecord, Prepared};
 use super::sessions::{Phase, Session};
@@ -14,8 +15,9 @@ use haypile_base::error::ClientError;
 use haypile_base::limits::distributed::DECISION_KEPT_MS;
 use haypile_base::slot::ShardId;
 use haypile_base::{invariant, sometimes};
-use haypile_engine::scheduler::messages::CoreRequest;
+use haypile_engine::scheduler::messages::{CoreRequest, ShardWork};
 use haypile_engine::shard::encoded::are_little;
+use haypile_storage::store::effects::Operation;
 use haypile_storage::store::transaction_records::{DECISION, PREPARE};
 use haypile_storage::store::tx::{Effect, Subs};
 use std::collections::BTreeMap;
@@ -146,16 +148,10 @@ impl Participant {
         if work.refused != Refused::Never && work.effects.iter().any(needs_space) {
             return Err(Failure::Unavailable);
         }
+        if !self.latches.cover(&work.effects) {
+            return Err(GARBLED.into());
+        }
         with_core(|core| {
-            let is_latched = |effect: &Effect| {
-                let key = (effect.table, effect.name.to_bytes());
-                self.latches.has(&key, true) && shards::slot_of(&core.owner.context, &key).1 == effect.slot
-            };
-            let mut by_key =
-                work.effects.chunk_by(|a, b| (a.table, a.slot, &a.name) == (b.table, b.slot, &b.name));
-            if !by_key.all(|effects| is_latched(&effects[0])) {
-                return Err(GARBLED);
-            }
             let full = core.owner.context.disk.full.and_then(|full| match work.refused {
                 Refused::Never => None,
                 Refused::WhenFull => Some(full),
@@ -185,24 +181,26 @@ impl Participant {
     }
 
     async fn prepare(&mut self, home: TableSlot, work: Work) -> Response {
+        let patches = Patches::find(&self.latches, &work.effects).await;
         self.begin_write(&work, &[home])?;
-        self.latches.check_writable(&work.effects);
+        self.latches.check_writable(work.effects.iter());
         self.enter(Phase::Preparing);
         let (id, Work { origin, effects, refused, events }) = (self.latches.session.id, work);
         let growth = Growth::of(&effects, refused != Refused::Never);
-        let mut by_slot: BTreeMap<TableSlot, Vec<Effect>> = BTreeMap::new();
-        effects
-            .into_iter()
-            .for_each(|effect| by_slot.entry((effect.table, effect.slot)).or_default().push(effect));
+        let mut by_slot: BTreeMap<TableSlot, Vec<Operation>> = BTreeMap::new();
+        for operation in patches.add_to(effects) {
+            let Effect { table, slot, .. } = *shards::effect_of(&operation);
+            by_slot.entry((table, slot)).or_default().push(operation);
+        }
         let (mut rows, mut slots) = (Vec::new(), Vec::new());
-        for (at, effects) in by_slot {
-            let record = PrepareRecord { home, origin, effects };
+        for (at, operations) in by_slot {
+            let record = PrepareRecord { home, work: ShardWork { origin, operations } };
             let name = |part| with_core(|core| decisions::name_of(core, at, id, PREPARE + part));
             let (stored, names) = records::store(at, &record, name);
-            rows.extend(stored);
+            rows.extend(stored.into_iter().map(Operation::Effect));
             slots.push(Prepared { at, record, names });
         }
-        let logged = self.latches.write(origin, rows, growth).await;
+        let logged = self.latches.write(ShardWork { origin, operations: rows }, growth).await;
         if !matches!(logged, Err(Failure::Error { .. })) {
             self.prepared = Some(PreparedTransaction { id, slots, events, outcome: None });
         }
@@ -252,6 +250,7 @@ impl Participant {
     }
 
     async fn commit(&mut self, work: Work, prepared: Vec<TableSlot>) -> Response {
+        let patches = Patches::find(&self.latches, &work.effects).await;
         self.begin_write(&work, &prepared)?;
         let (session, Work { origin, mut effects, refused, events }) = (self.latches.session.clone(), work);
         let (id, growth) = (session.id, Growth::of(&effects, refused != Refused::Never));
@@ -268,7 +267,8 @@ impl Participant {
         let needs_copies = decision.is_some() || !effects.iter().all(is_async);
         // After a failure, `serve` ends this phase before anything else runs: the session is removed, or is in doubt.
         self.enter(Phase::Deciding);
-        let shards = self.latches.write(origin, effects, growth).await?;
+        let shards =
+            self.latches.write(ShardWork { origin, operations: patches.add_to(effects) }, growth).await?;
         self.decision = decision;
         sometimes!(DecisionNotCopied, home.is_some());
         if needs_copies {

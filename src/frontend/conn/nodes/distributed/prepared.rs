@@ -7,7 +7,7 @@ use super::records::{self, Prepared, Stored};
 use super::scope::{self, new_id};
 use super::sessions::{Coordinator, Phase};
 use super::shards::Growth;
-use super::{decisions, shards};
+use super::{decisions, patches, shards};
 use crate::conn::scope::{now_ms, sleep, until, with_core};
 use crate::conn::tasks::unless;
 use haypile_base::error::Stop;
@@ -18,8 +18,10 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::exit;
 use haypile_base::{invariant, limits, sometimes};
 use haypile_engine::scheduler::keyspace_events::Notice;
+use haypile_engine::scheduler::messages::ShardWork;
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_storage::binlog::Lsn;
+use haypile_storage::store::effects::Operation;
 use rustc_hash::FxHashSet;
 use std::sync::Arc;
 
@@ -45,8 +47,8 @@ pub(super) fn publish(events: Vec<Publication>) {
 
 impl PreparedTransaction {
     fn keys(&self) -> FxHashSet<Key> {
-        let effects = self.slots.iter().flat_map(|prepared| &prepared.record.effects);
-        effects.map(|effect| (effect.table, effect.name.to_bytes())).collect()
+        let operations = self.slots.iter().flat_map(|prepared| &prepared.record.work.operations);
+        operations.map(shards::effect_of).map(|effect| (effect.table, effect.name.to_bytes())).collect()
     }
 
     /// Deletes the prepare records, and applies their effects in the same log record if the transaction commits. Does
@@ -54,13 +56,13 @@ impl PreparedTransaction {
     pub async fn finish(&mut self, latches: &Latches, commits: bool) -> Result<(), Failure> {
         let before = self.outcome.replace(commits);
         invariant!(before != Some(!commits), "the outcome of transaction {:x} never changes", self.id);
-        let Some(origin) = self.slots.first().map(|first| first.record.origin) else { return Ok(()) };
-        let mut effects = Vec::new();
+        let Some(origin) = self.slots.first().map(|first| first.record.work.origin) else { return Ok(()) };
+        let mut operations = Vec::new();
         for Prepared { at, record, names } in &self.slots {
-            effects.extend(record.effects.iter().filter(|_| commits).cloned());
-            effects.extend(records::delete(*at, names));
+            operations.extend(record.work.operations.iter().filter(|_| commits).cloned());
+            operations.extend(records::delete(*at, names).map(Operation::Effect));
         }
-        latches.write(origin, effects, Growth::Nothing).await?;
+        latches.write(ShardWork { origin, operations }, Growth::Nothing).await?;
         sometimes!(FinishNotCopied, commits);
         self.slots.clear();
         publish(self.events.drain(..).filter(|_| commits).collect());
@@ -162,9 +164,21 @@ async fn read_records(shard: ShardId, slots: Arc<TableSlots>) -> Result<(Stored,
                 records => rows.extend(records?.into_iter().map(|(name, row)| (table, slot, name, row))),
             }
         }
-        records::decode(rows)
-            .zip(Some(set::of(damaged)))
-            .ok_or_else(|| Stop::Fault("a record of a distributed transaction is damaged".into()))
+        let mut stored = records::decode(rows)
+            .ok_or_else(|| Stop::Fault("a record of a distributed transaction is damaged".into()))?;
+        for prepared in stored.prepared.values_mut().flatten() {
+            match patches::resolve(&mut prepared.record.work, source) {
+                Err(error) if error.is_damage() => damaged.push(prepared.at),
+                resolved => resolved?,
+            }
+        }
+        // All records of a damaged slot are taken over once it is healed.
+        stored.decisions.retain(|decision| !damaged.contains(&decision.home));
+        stored.prepared.retain(|_, slots| {
+            slots.retain(|prepared| !damaged.contains(&prepared.at));
+            !slots.is_empty()
+        });
+        Ok((stored, set::of(damaged)))
     });
     match read.await {
         // The slots of a failed disk are not served.

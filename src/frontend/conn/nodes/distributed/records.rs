@@ -4,7 +4,8 @@ use super::messages::TableSlot;
 use super::wire::{Wire, wire_struct};
 use bytes::Bytes;
 use haypile_base::slot::{Slot, TableId};
-use haypile_storage::store::effects::Origin;
+use haypile_engine::scheduler::messages::ShardWork;
+use haypile_storage::store::effects::Operation;
 use haypile_storage::store::row::{Body, Row, STRING_INLINE_MAX_BYTES};
 use haypile_storage::store::transaction_records::{DECISION, is_marker, parse_name};
 use haypile_storage::store::tx::{Change, Effect};
@@ -16,11 +17,11 @@ const FORMAT: u64 = 1;
 #[derive(Debug, PartialEq)]
 pub(crate) struct PrepareRecord {
     pub home: TableSlot,
-    pub origin: Origin,
-    pub effects: Vec<Effect>,
+    /// A patch is stored without its effect. So once it is decoded, it needs its base: see `patches::resolve`.
+    pub work: ShardWork,
 }
 
-wire_struct!(PrepareRecord { home, origin, effects });
+wire_struct!(PrepareRecord { home, work });
 
 /// A prepare record that is stored.
 #[derive(Debug, PartialEq)]
@@ -104,10 +105,18 @@ pub(super) fn decode(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Stored> {
 }
 
 /// The effects that are prepared and decided, given the records of all slots of a cluster at one instant. See `decode`.
+/// Also None if one is stored as a patch, which needs the data.
 pub fn committed_effects(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<Effect>> {
+    let whole = |operation| if let Operation::Effect(effect) = operation { Some(effect) } else { None };
+    committed_operations(rows)?.into_iter().map(whole).collect()
+}
+
+/// Internal: like `committed_effects`, with patches in place of some effects.
+#[doc(hidden)]
+pub fn committed_operations(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<Operation>> {
     let Stored { mut prepared, decisions } = decode(rows)?;
     let decided = decisions.iter().filter_map(|decision| prepared.remove(&decision.id));
-    Some(decided.flatten().flat_map(|prepared| prepared.record.effects).collect())
+    Some(decided.flatten().flat_map(|prepared| prepared.record.work.operations).collect())
 }
 
 /// Internal: for each prepare record among these rows, its slot and the one that would have its decision.
@@ -121,6 +130,7 @@ pub fn prepared_slots(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<[(Ta
 mod tests {
     use super::*;
     use haypile_base::slot::SlotHash;
+    use haypile_storage::store::effects::Origin;
     use haypile_storage::store::transaction_records::{PREPARE, RecordNames};
 
     const HASH: SlotHash = SlotHash::Crc32 { slots: 8 };
@@ -134,11 +144,27 @@ mod tests {
         decode(effects.into_iter().map(row).collect())
     }
 
+    fn record(home: Slot, operations: Vec<Operation>) -> PrepareRecord {
+        PrepareRecord { home: (TableId(0), home), work: ShardWork { origin: Origin::SCRIPT, operations } }
+    }
+
+    fn put(value: Vec<u8>) -> Effect {
+        let change = Change::Put(Row::string(value));
+        Effect { table: AT.0, slot: AT.1, name: "k".into(), change, existed: None }
+    }
+
+    #[test]
+    fn a_patch_is_stored_in_place_of_its_effect() {
+        let (mut names, patch) = (RecordNames::default(), Operation::Patch(put(vec![1; 20])));
+        let both = record(Slot(1), vec![Operation::Effect(put(vec![7; 60_000])), patch.clone()]);
+        let (rows, _) = store(AT, &both, |part| names.name(HASH, AT.1, 9, PREPARE + part));
+        assert_eq!(decoded(rows).unwrap().prepared[&9][0].record, record(Slot(1), vec![patch]));
+    }
+
     #[test]
     fn records_that_are_longer_than_a_row_come_back_whole() {
-        let (change, mut names) = (Change::Put(Row::string(vec![7; 60_000])), RecordNames::default());
-        let effects = vec![Effect { table: AT.0, slot: AT.1, name: "k".into(), change, existed: None }; 3];
-        let record = PrepareRecord { home: (TableId(0), Slot(1)), origin: Origin::SCRIPT, effects };
+        let mut names = RecordNames::default();
+        let record = record(Slot(1), vec![Operation::Effect(put(vec![7; 60_000])); 3]);
         let slots = vec![(TableId(300), Slot(1000)); 20_000];
         let (mut rows, of_prepare) = store(AT, &record, |part| names.name(HASH, AT.1, 9, PREPARE + part));
         let (more, of_decision) = store(AT, &slots, |part| names.name(HASH, AT.1, 9, DECISION + part));
@@ -154,8 +180,7 @@ mod tests {
     fn the_format_never_changes() {
         let effect =
             Effect { table: AT.0, slot: AT.1, name: "k".into(), change: Change::Delete, existed: None };
-        let record =
-            PrepareRecord { home: (TableId(0), Slot(300)), origin: Origin::SCRIPT, effects: vec![effect] };
+        let record = record(Slot(300), vec![Operation::Effect(effect)]);
         let value = |rows: Vec<Effect>| rows[0].change.clone();
         let stored = |bytes: &[u8]| Change::Put(Row::string(bytes.to_vec()));
         let prepare = b"\x01\x00\xac\x02\x06\x07\x01\x05\x02\x02\x05\x01k";

@@ -1,6 +1,7 @@
 //! What a session asks of this node's shards. These are the steps of a multi-shard transaction, but spread over time.
 
 use super::messages::{Failure, Key, TableSlot};
+use super::scope;
 use super::sessions::Held;
 use crate::conn::core::Core;
 use crate::conn::scope::{on_pool, with_core};
@@ -13,11 +14,10 @@ use haypile_engine::scheduler::context::Context;
 use haypile_engine::scheduler::messages::{
     Fetch, Fetched, Message, MultiShardId, ParticipantWork, ShardWork, Step, StepDone,
 };
-use haypile_engine::shard::encoded::is_large;
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
 use haypile_storage::binlog::Lsn;
-use haypile_storage::store::effects::{Operation, Origin};
+use haypile_storage::store::effects::Operation;
 use haypile_storage::store::tx::Effect;
 use std::collections::BTreeMap;
 
@@ -182,28 +182,38 @@ impl Growth {
     }
 }
 
+/// The effect, or the patch in the form of one.
+pub(super) fn effect_of(operation: &Operation) -> &Effect {
+    match operation {
+        Operation::Effect(effect) | Operation::Patch(effect) => effect,
+        Operation::SlotWide(_) => unreachable!("a session writes only keys"),
+    }
+}
+
 /// Applies effects atomically, and returns their shards. `ends` has the ends of the logs while the keys were latched.
 pub(super) async fn commit(
     session: u64,
-    (origin, effects): (Origin, Vec<Effect>),
+    work: ShardWork,
     ends: &BTreeMap<ShardId, Lsn>,
     growth: Growth,
 ) -> Result<Vec<ShardId>, Failure> {
-    let is_large = is_large(&effects);
-    let works = with_core(|core| compute::split(effects, &core.node.map));
+    let (is_large, ShardWork { origin, operations }, map) = (work.is_large(), work, scope::map());
+    let mut works: BTreeMap<ShardId, Vec<Operation>> = BTreeMap::new();
+    for operation in operations {
+        works.entry(map.shard_of(effect_of(&operation).slot)).or_default().push(operation);
+    }
     let shards: Vec<ShardId> = works.keys().copied().collect();
     let Some(&shard) = shards.first() else { return Ok(shards) };
     let steps = with_core(|core| {
         let steps = Steps::begin(core, session);
-        let work = |effects: Vec<_>| ShardWork {
-            origin,
-            operations: effects.into_iter().map(Operation::Effect).collect(),
-        };
         // Only encoded work can tell that to a full disk.
         let needs_telling = growth == Growth::Little && core.owner.context.published.any_full();
         let step = if is_large || needs_telling {
-            let works = works.into_iter().map(|(shard, effects)| (shard, (Vec::new(), effects))).collect();
-            let mut works = compute::encode_works(origin, works);
+            let whole =
+                |operation| if let Operation::Effect(effect) = operation { Some(effect) } else { None };
+            let effects =
+                |(shard, of): (_, Vec<_>)| (shard, (Vec::new(), of.into_iter().filter_map(whole).collect()));
+            let mut works = compute::encode_works(origin, works.into_iter().map(effects).collect());
             for (_, work) in &mut works {
                 work.adds &= growth == Growth::Data;
                 work.deletes &= !needs_telling;
@@ -211,8 +221,9 @@ pub(super) async fn commit(
             let (work, parts) = with_participants(works, ends);
             Step::CommitLarge { gather: steps.id, shard, work, parts }
         } else {
-            let (work, parts) =
-                with_participants(works.into_iter().map(|(shard, of)| (shard, work(of))), ends);
+            let works =
+                works.into_iter().map(|(shard, operations)| (shard, ShardWork { origin, operations }));
+            let (work, parts) = with_participants(works, ends);
             Step::Commit { gather: steps.id, shard, work, parts }
         };
         send(core, shard, step);

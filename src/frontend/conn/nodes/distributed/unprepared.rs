@@ -13,10 +13,11 @@ use crossbeam_channel::{Sender, bounded, unbounded};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::limits::large_values::{HINDERS_MAX_MS, REQUEST_MS, ROOM_WAIT_MS};
 use haypile_base::util::locked;
+use haypile_engine::scheduler::messages::ShardWork;
 use haypile_engine::shard::encoded::size_bytes;
 use haypile_engine::shard::latch::LatchTarget;
 use haypile_engine::shard::snapshot::{ShardSnapshot, SnapshotSource};
-use haypile_storage::store::effects::Origin;
+use haypile_storage::store::effects::{Operation, Origin};
 use haypile_storage::store::transaction_records::is_marker;
 use haypile_storage::store::tx::{Change, Effect, KeyRef, ReadSource, Source, Unprepared, UnpreparedLog};
 use std::collections::BTreeMap;
@@ -177,7 +178,9 @@ async fn write(id: u64, effects: Vec<Effect>, adds: bool, awaits_copies: bool) -
         sleep(ROOM_WAIT_MS / 100).await;
     }
     let growth = shards::Growth::of(&effects, adds);
-    let shards = shards::commit(id, (Origin::UNPREPARED, effects), &BTreeMap::new(), growth).await?;
+    let operations = effects.into_iter().map(Operation::Effect).collect();
+    let work = ShardWork { origin: Origin::UNPREPARED, operations };
+    let shards = shards::commit(id, work, &BTreeMap::new(), growth).await?;
     if !awaits_copies {
         return Ok(());
     }

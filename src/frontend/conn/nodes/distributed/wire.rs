@@ -6,6 +6,7 @@ use haypile_base::error::ClientError;
 use haypile_base::keyevent::Publication;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_commands::program::block::Mark;
+use haypile_engine::scheduler::messages::ShardWork;
 use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin};
 use haypile_storage::store::row::{Kind, Row, Version};
 use haypile_storage::store::tx::{Effect, LastChange};
@@ -247,5 +248,22 @@ impl Wire for Effect {
             _ => None,
         };
         BodyReader::new(Bytes::take(from)?).ok()?.map(effect).collect()
+    }
+}
+
+/// The origin, and then a text as for a list of effects. An effect that has a patch is left out.
+impl Wire for ShardWork {
+    fn put(&self, out: &mut Vec<u8>) {
+        let mut body = Vec::new();
+        let mut writer = BodyWriter::new(&mut body, Origin::TRANSACTION);
+        self.logged(true).for_each(|operation| writer.operation(operation));
+        self.origin.put(out);
+        put_text(&body, out);
+    }
+
+    fn take(from: &mut Bytes) -> Option<ShardWork> {
+        let (origin, body) = (Origin::take(from)?, BodyReader::new(Bytes::take(from)?).ok()?);
+        let on_keys = body.map(|operation| operation.ok().filter(|of| !matches!(of, Operation::SlotWide(_))));
+        Some(ShardWork { origin, operations: on_keys.collect::<Option<_>>()? })
     }
 }
