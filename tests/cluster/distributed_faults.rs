@@ -8,9 +8,10 @@ use crate::distributed::{
     all_primaries, await_distribution, exec, first_slot_of, key_in, spread, stored_keys,
 };
 use haypile_tests::args;
+use haypile_tests::damage::flip_in;
 use haypile_tests::disks::SmallDisk;
 use haypile_tests::filling::noise;
-use haypile_tests::harness::{Client, Options, Server, Value};
+use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{eventually, metrics};
 use std::process::Command;
@@ -192,7 +193,11 @@ fn a_failover_tears_no_write_whose_keys_have_one_primary_and_different_replicas(
 
 /// Has a client of node 0 count up keys on the nodes 0 and 1, and kills node 0, until node 1 is left in doubt.
 fn leave_in_doubt(cluster: &mut Cluster, [a, b]: [&str; 2]) {
-    let transaction = [args!["MULTI"], args!["INCR", a], args!["INCR", b], args!["EXEC"]];
+    leave_in_doubt_with(cluster, [args!["INCR", a], args!["INCR", b]]);
+}
+
+fn leave_in_doubt_with(cluster: &mut Cluster, [first, second]: [Vec<Vec<u8>>; 2]) {
+    let transaction = [args!["MULTI"], first, second, args!["EXEC"]];
     for _ in 0..30 {
         let mut client = cluster.nodes[0].client();
         eventually("the nodes serve", || client.must_all(&transaction)[3].items().len() == 2);
@@ -236,6 +241,28 @@ fn a_transaction_in_doubt_is_listed_and_holds_only_its_keys() {
     let counts = client.ask(&format!("MGET {a} {b}"));
     assert_eq!(counts.items()[0], counts.items()[1]);
     assert_eq!(cluster.nodes[1].client().info("distributed_in_doubt"), 0);
+}
+
+#[test]
+fn a_slot_that_has_lost_the_base_of_a_prepared_patch_is_served_again_after_its_salvage() {
+    let (mut cluster, [a, b, _]) = spread(&["--cluster-copies", "1"]);
+    let (value, other) = (noise(1, 100_000), format!("{b}other"));
+    assert_eq!(cluster.nodes[1].client().must(&args!["MSET", b, value, other, "stays"]), Value::ok());
+    leave_in_doubt_with(&mut cluster, [args!["INCR", a], args!["BITFIELD", b, "INCRBY", "u32", "0", "1"]]);
+    cluster.nodes[1].terminate();
+    assert!(flip_in(&cluster.nodes[1], &value[1_000..1_016]) > 0);
+    cluster.nodes[..2].iter_mut().for_each(Server::restart);
+    let node = &cluster.nodes[1];
+    let read = |key: &str| node.client().must(&args!["GET", key]);
+    // To serve the slot without the change would tear the transaction, if the base were healed later.
+    eventually("the slot is refused", || read(&other).error_text().contains("damaged"));
+    let salvage = Command::new(haypile_binary())
+        .args(["salvage", "--yes", "-p", &node.port().to_string()])
+        .output()
+        .unwrap();
+    assert!(salvage.status.success(), "{salvage:?}");
+    eventually("the transaction is finished", || node.client().info("distributed_in_doubt") == 0);
+    assert_eq!([read(&b), read(&other)], [Value::NilBulk, Value::bulk("stays")]);
 }
 
 #[test]

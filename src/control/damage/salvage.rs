@@ -8,7 +8,7 @@ use crate::common::snapshot::snapshot;
 use crate::hub::Hub;
 use haypile_base::invariant;
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_base::slot::{ShardId, Slot, TableId, set};
 use haypile_engine::scheduler::messages::{Repair, StoreState};
 use haypile_storage::store::LostRange;
 
@@ -76,7 +76,7 @@ pub async fn list(hub: &Hub) -> Result<Reply, String> {
 
 /// Gives up the ranges of the slots with these tokens. Replies with the directories in which the damaged files are kept.
 pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String> {
-    let (cores, mut places) = (&hub.cores, Vec::new());
+    let (cores, mut places, mut broken) = (&hub.cores, Vec::new(), Vec::new());
     for shard in shard::publish(cores).await {
         shard::take(cores, shard, || Repair::EmptyCaches).await?;
         let state = shard::look(cores, shard).await;
@@ -84,6 +84,7 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
         let mut all = losses(hub, shard, &state).await?;
         drop(state);
         all.retain(|loss| tokens.iter().any(|token| *token == loss.token()));
+        broken.extend(all.iter().filter(|loss| !loss.broken.is_empty()).map(|loss| loss.slot));
         let may_go = |loss: &Loss| {
             Vec::from_iter(
                 loss.ranges.iter().filter(|of| loss.broken.is_empty() || !of.entries().element).cloned(),
@@ -122,5 +123,10 @@ pub async fn give_up(hub: &Hub, tokens: &[bytes::Bytes]) -> Result<Reply, String
     }
     shard::publish(cores).await;
     hub.has_lost_ranges.notify_one();
+    // The tool deletes the broken keys next, so their slots must not wait any longer for the base of a prepared patch.
+    cores.published.damage.lock().given_up = set::of(broken.iter().copied());
+    if !broken.is_empty() {
+        hub.moves.changes.begin().await.ok_or("slots are moving: try again")?.announce_again().await;
+    }
     Ok(Reply::Array(places))
 }

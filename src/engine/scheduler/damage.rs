@@ -9,6 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct DamageReport {
     /// The slots that have lost ranges.
     pub slots: TableSlots,
+    /// Internal: those of them that an operator is giving up. Their ranges stay until their broken keys are deleted.
+    #[doc(hidden)]
+    pub given_up: TableSlots,
     /// Why the lost ranges have not been fetched from another copy. Empty until that has been tried.
     pub why_unhealed: String,
     /// The damaged files that could not be replaced yet, and why not. Which slots they concern is unknown.

@@ -134,13 +134,16 @@ pub fn with_patches(effects: &[Effect], source: &mut dyn Source) -> Option<Vec<O
 }
 
 /// Turns the patches of a prepare record into effects, and waits for the disk to do so. The keys have been latched since the
-/// record was logged, so only a salvage can have removed a base. Such a patch stays.
+/// record was logged, so only a salvage can have removed a base. Such a patch stays. With `is_given_up`, so does one
+/// whose base is lost.
 pub fn resolve_prepared(
     operations: &mut [Operation],
     shard: &SnapshotSource<'_, '_>,
+    is_given_up: bool,
 ) -> Result<(), StoreError> {
     let place = |effect: &Effect| Place::of(shard.places.get(effect.table, effect.slot).0, effect);
-    resolve_patches(operations, |effect| place(effect).read_unless_lost(shard.view)).map(drop)
+    let read = if is_given_up { Place::read } else { Place::read_unless_lost };
+    resolve_patches(operations, |effect| read(&place(effect), shard.view)).map(drop)
 }
 
 impl Data {

@@ -59,8 +59,12 @@ impl Patches {
 }
 
 /// Gives a prepare record that was read from a shard its whole values. A key that a salvage has removed stays removed.
-pub(super) fn resolve(work: &mut ShardWork, shard: &SnapshotSource<'_, '_>) -> Result<(), StoreError> {
-    resolve_prepared(&mut work.operations, shard)?;
+pub(super) fn resolve(
+    work: &mut ShardWork,
+    shard: &SnapshotSource<'_, '_>,
+    is_given_up: bool,
+) -> Result<(), StoreError> {
+    resolve_prepared(&mut work.operations, shard, is_given_up)?;
     let key = |operation: &Operation| key_of(shards::effect_of(operation));
     let lost: FxHashSet<Key> =
         work.operations.iter().filter(|of| matches!(of, Operation::Patch(_))).map(key).collect();

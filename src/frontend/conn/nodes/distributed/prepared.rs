@@ -72,6 +72,10 @@ impl PreparedTransaction {
     /// Finishes without the coordinator. Slots that have another primary by then are left to that one.
     pub async fn settle(mut self, latches: &mut Latches) {
         let session = latches.session.clone();
+        // A finish that has failed may have changed some of the bases, and a salvage may remove them meanwhile.
+        for Prepared { record, .. } in &mut self.slots {
+            record.work.operations.retain(|operation| !matches!(operation, Operation::Patch(_)));
+        }
         let mut must_narrow = true;
         loop {
             let map = scope::map();
@@ -82,6 +86,8 @@ impl PreparedTransaction {
             if std::mem::take(&mut must_narrow) {
                 self.slots.retain(|Prepared { at: (table, slot), .. }| map.role(*table, *slot).is_primary());
                 latches.keep(&self.keys());
+                // After a salvage, a record may have no key left.
+                session.state.borrow_mut().slots.extend(self.slots.iter().map(|prepared| prepared.at));
             }
             let Some(home) = self.slots.first().map(|first| first.record.home) else { return };
             session.state.borrow_mut().phase = Phase::InDoubt(self.id, home);
@@ -155,6 +161,7 @@ async fn must_read_records(shard: ShardId, slots: &Arc<TableSlots>) -> (Stored, 
 
 async fn read_records(shard: ShardId, slots: Arc<TableSlots>) -> Result<(Stored, TableSlots), Failure> {
     let map = scope::map();
+    let given_up = with_core(|core| core.owner.context.published.damage.lock().given_up.clone());
     let read = shards::read(new_id(), shard, LatchTarget::Shard, move |source| {
         let is_meant = |table, slot| set::holds(&slots, table, slot) && map.shard_of(slot) == shard;
         let (mut rows, mut damaged) = (Vec::new(), Vec::new());
@@ -167,7 +174,8 @@ async fn read_records(shard: ShardId, slots: Arc<TableSlots>) -> Result<(Stored,
         let mut stored = records::decode(rows)
             .ok_or_else(|| Stop::Fault("a record of a distributed transaction is damaged".into()))?;
         for prepared in stored.prepared.values_mut().flatten() {
-            match patches::resolve(&mut prepared.record.work, source) {
+            let is_given_up = set::holds(&given_up, prepared.at.0, prepared.at.1);
+            match patches::resolve(&mut prepared.record.work, source, is_given_up) {
                 Err(error) if error.is_damage() => damaged.push(prepared.at),
                 resolved => resolved?,
             }
