@@ -403,7 +403,7 @@ fn a_full_disk_refuses_a_whole_transaction_but_no_deletion() {
         assert!((0..2_000).map(touch).find(|said| *said != Value::NilBulk).is_some_and(is_refused));
     };
     // Several clients write more in one tick than that space would take.
-    thread::scope(|scope| (0..8).for_each(|key| drop(scope.spawn(move || touch_until_refused(key)))));
+    thread::scope(|scope| (0..12).for_each(|key| drop(scope.spawn(move || touch_until_refused(key)))));
     assert_eq!(client.ask(&format!("DEL {a} {b}")), Value::Int(2));
 }
 
