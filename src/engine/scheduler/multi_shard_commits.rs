@@ -31,6 +31,10 @@ use std::iter::once;
 
 /// Logs a commit or a participant record, or queues it until the shard accepts it.
 pub fn take(step: Step, local: &mut LocalShard, context: &mut Context) {
+    // Until the next tick, other transactions could use up the space that is kept for deletions.
+    if local.shard.log_full() {
+        context.published.set_space(&local.shard);
+    }
     if is_refused(&step, local, context) {
         refuse(step, ClientError::DISK_FULL, context);
     } else if context.published.disks.failed_count() > 0 && has_failed_participant(&step, context) {

@@ -383,10 +383,6 @@ impl Owner {
             local.watermarks().check();
             replication.give_snapshots(local, context);
             let shard = &mut local.shard;
-            // Until the next tick, others could use up the space that is kept for deletions.
-            if shard.log_full() {
-                context.published.set_space(shard);
-            }
             if shard.acknowledged().is_some() {
                 context.published.set_needs_replicas(shard.id, shard.needs_replicas_upto());
             }
