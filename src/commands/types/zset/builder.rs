@@ -25,12 +25,15 @@ pub(crate) struct Builder<'k> {
     /// All members, until they are more than `few_max`.
     few: Vec<Scored>,
     value: NewValue,
+    /// The elements are written in their order, since the memtable takes much longer for scattered ones.
+    members: Sorter,
     places: Sorter,
 }
 
 impl<'k> Builder<'k> {
     pub fn new(tx: &mut Tx<'_>, key: KeyRef<'k>) -> Builder<'k> {
-        Builder { key, count: 0, few: Vec::new(), value: NewValue::new(tx, key), places: Sorter::new(tx) }
+        let (members, places) = (Sorter::new(tx), Sorter::new(tx));
+        Builder { key, count: 0, few: Vec::new(), value: NewValue::new(tx, key), members, places }
     }
 
     pub fn add(&mut self, member: &[u8], score: f64) -> Result<(), Stop> {
@@ -45,19 +48,20 @@ impl<'k> Builder<'k> {
 
     fn put(&mut self, member: &[u8], score: f64) -> Result<(), Stop> {
         let entry = Entry::new(score, member);
-        self.value.put(&names::sub(member), copied(&entry.score))?;
+        self.members.push(&names::sub(member), &entry.score)?;
         self.places.push(&entry.place(), &[])
     }
 
     /// Replaces whatever the key holds, or deletes it if there are no members. Returns their number.
     pub fn finish(self, tx: &mut Tx<'_>) -> Result<u64, Stop> {
-        let Builder { key, count, few, mut value, places } = self;
+        let Builder { key, count, few, mut value, members, places } = self;
         if count <= few_max() {
             return SortedSet::replace(tx, key, &few).map(|()| count);
         }
         tx.spend(u32::try_from(count).unwrap_or(u32::MAX))?;
         let (existed, mut buckets) = (tx.row(key)?.is_some(), NewBuckets::default());
         let mut put = |sub: &[u8], element| value.put(sub, element);
+        members.finish(&mut |sub, score| put(sub, copied(score)))?;
         places.finish(&mut |place, _| {
             put(&place::sub(place), Bytes::new()).and_then(|()| buckets.add(place, 1, &mut put))
         })?;
