@@ -114,8 +114,10 @@ const fn storing(name: &'static str, summary: &'static str, run: Handler) -> Key
 
 fn sadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let mut set = Set::open(tx, tx.key(args.get(1)))?;
-    let mut added = 0;
-    tx.for_each_together(args.iter(2), |tx, member| {
+    let members = (2..args.len()).map(|at| args.get(at));
+    let appended = if members.len() > 2 { set.append(tx, members)? } else { 0 };
+    let mut added = appended as i64;
+    tx.for_each_together(args.iter(2 + appended), |tx, member| {
         added += i64::from(set.insert(tx, name_fits(member)?)?);
         Ok(())
     })?;

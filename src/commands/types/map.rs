@@ -11,6 +11,7 @@ use haypile_base::error::Stop;
 use haypile_base::value::{Blob, compact, copied};
 use haypile_storage::store::row::{Body, Extra, Form, Kind, Row, Version};
 use haypile_storage::store::tx::{KeyRef, Tx};
+use rustc_hash::{FxBuildHasher, FxHashSet};
 
 /// Limits up to which a collection is stored in its row.
 pub const INLINE_MAX: u64 = 128;
@@ -170,28 +171,42 @@ impl<'k> Map<'k> {
     ) -> Result<usize, Stop> {
         let Body::Inline(body) = &self.row.body else { return Ok(0) };
         let mut rebuilt = Rebuilt::with_capacity(INLINE_MAX_BYTES, self.is_valued());
-        let mut names = Vec::with_capacity(INLINE_MAX as usize + 1);
+        let expected = (self.len()? as usize + named.size_hint().1.unwrap_or(0)).min(INLINE_MAX as usize + 1);
+        let mut names = FxHashSet::with_capacity_and_hasher(expected, FxBuildHasher);
         let mut entries = self.entries(body)?;
         while let Some((name, payload)) = entries.next()? {
-            names.push(name);
+            names.insert(name);
             rebuilt.push(name, payload);
         }
-        let (before, mut payload) = (names.len(), Vec::new());
+        let (before, mut payload) = (rebuilt.count, Vec::new());
         for (name, value) in named {
-            if rebuilt.count > INLINE_MAX || rebuilt.entries.len() > INLINE_MAX_BYTES || names.contains(&name)
-            {
+            if rebuilt.count > INLINE_MAX || rebuilt.entries.len() > INLINE_MAX_BYTES || !names.insert(name) {
                 break;
             }
             payload.clear();
             encode(value, &mut payload);
-            names.push(name);
             rebuilt.push(name, &payload);
         }
-        let appended = names.len() - before;
+        let appended = (rebuilt.count - before) as usize;
         if appended > 0 {
             self.set_body(tx, rebuilt)?;
         }
         Ok(appended)
+    }
+
+    /// Sorts the names, if they are in the row.
+    pub(super) fn sort_by_key<K: Ord>(
+        &mut self,
+        tx: &mut Tx<'_>,
+        key: impl Fn(&[u8]) -> K,
+    ) -> Result<(), Stop> {
+        let Body::Inline(body) = &self.row.body else { return Ok(()) };
+        let mut entries = self.entries(body)?;
+        let mut all = std::iter::from_fn(|| entries.next().transpose()).collect::<Result<Vec<_>, _>>()?;
+        all.sort_by_cached_key(|(name, _)| key(name));
+        let mut rebuilt = Rebuilt::with_capacity(body.len(), self.is_valued());
+        all.into_iter().for_each(|(name, payload)| rebuilt.push(name, payload));
+        self.set_body(tx, rebuilt)
     }
 
     /// Removes a name; returns its payload.

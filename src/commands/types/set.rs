@@ -2,7 +2,7 @@
 //!
 //! Knows no command and no reply.
 
-use super::map::Map;
+use super::map::{INLINE_MAX, INLINE_MAX_BYTES, Map};
 use super::names;
 use super::packed::Packed;
 use bytes::Bytes;
@@ -90,14 +90,16 @@ impl<'k> Set<'k> {
     pub fn replace(
         tx: &mut Tx<'_>,
         key: KeyRef<'k>,
-        members: impl Iterator<Item = Bytes>,
+        mut members: impl Iterator<Item = Bytes>,
         raw: bool,
     ) -> Result<u64, Stop> {
         let mut set = Set(Map::replacing(tx, key, Kind::Set)?);
         if raw {
             set.0.set_raw();
         }
-        for member in members {
+        let first: Vec<Bytes> = members.by_ref().take(INLINE_MAX as usize).collect();
+        let appended = set.append(tx, first.iter().map(|member| &member[..]))?;
+        for member in first.into_iter().skip(appended).chain(members) {
             set.insert(tx, &member)?;
         }
         let len = set.len()?;
@@ -150,6 +152,26 @@ impl<'k> Set<'k> {
             self.0.set_raw();
         }
         Ok(new)
+    }
+
+    /// Adds the first of these members, as long as they are new and the set is in its row. An `insert` for each would
+    /// rebuild the row each time. Returns how many it has added.
+    pub(crate) fn append<'m>(
+        &mut self,
+        tx: &mut Tx<'_>,
+        members: impl Iterator<Item = &'m [u8]> + Clone,
+    ) -> Result<usize, Stop> {
+        let is_int = |member: &[u8]| parse_i64(member).is_some();
+        if members.clone().next().is_some_and(|first| !is_int(first)) {
+            self.0.set_raw();
+        }
+        let is_intset = self.0.row.form == Form::Plain;
+        let fitting = members.take_while(|of| of.len() <= INLINE_MAX_BYTES && (!is_intset || is_int(of)));
+        let appended = self.0.append(tx, fitting.map(|member| (member, &[][..])), |_, _| {})?;
+        if is_intset && appended > 0 {
+            self.0.sort_by_key(tx, parse_i64)?;
+        }
+        Ok(appended)
     }
 
     /// Removes a member; returns true if it existed.
@@ -246,6 +268,37 @@ mod tests {
             memory.run(scope(), work).0.unwrap();
         }
         assert!(memory.rows.is_empty() && memory.elements.is_empty());
+    }
+
+    #[test]
+    fn appending_gives_the_same_set_as_inserting() {
+        let mut random = fastrand::Rng::with_seed(5);
+        for _ in 0..2_000 {
+            let (range, texts) = (1 << random.u32(3..20), random.u32(..3));
+            let mut members = |most: usize| {
+                let count = random.usize(..most);
+                let member = |_| match (random.i64(-range..range), random.u32(..100) < texts) {
+                    (number, false) => number.to_string(),
+                    (number, true) => format!("{number:0>width$}", width = 1 << random.u32(3..12)),
+                };
+                Vec::from_iter((0..count).map(member))
+            };
+            let (old, new) = (members(60), members(150));
+            let stored = |appends: bool| {
+                let work = |tx: &mut Tx<'_>| {
+                    let mut set = Set::open(tx, tx.key(b"k"))?;
+                    old.iter().try_for_each(|member| set.insert(tx, member.as_bytes()).map(drop))?;
+                    let new = new.iter().map(String::as_bytes);
+                    let mut added = if appends { set.append(tx, new.clone())? } else { 0 };
+                    for member in new.skip(added) {
+                        added += usize::from(set.insert(tx, member)?);
+                    }
+                    Ok((added, set.0.row.clone(), set.members(tx)?))
+                };
+                Memory::default().run(scope(), work).0.unwrap()
+            };
+            assert_eq!(stored(true), stored(false), "{old:?} and {new:?}");
+        }
     }
 
     #[test]
