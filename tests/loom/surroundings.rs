@@ -63,5 +63,19 @@ pub mod shard {
             Deletions,
             Nothing,
         }
+
+        pub struct Shard {
+            pub id: haypile_base::slot::ShardId,
+        }
+
+        impl Shard {
+            pub fn accepted_writes(&self) -> AcceptedWrites {
+                AcceptedWrites::Everything
+            }
+
+            pub fn takes_only_deletions(&self) -> bool {
+                false
+            }
+        }
     }
 }
