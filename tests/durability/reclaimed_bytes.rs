@@ -157,19 +157,14 @@ fn expired_fields_and_trimmed_entries_give_their_space_back() {
     assert_eq!(client.ask("HGET hash0 199"), Value::bulk(noise(199, 40_000)));
 }
 
-/// It does not wait until there is enough garbage in all.
+/// An eighth of garbage is too little for a survey's compaction, in whichever family the elements are.
 #[test]
 fn a_collection_of_few_long_elements_gets_a_compaction_of_its_own() {
-    let (server, file_bytes) = filled(|client| {
-        run(client, 20, |key| args!["RPUSH", "list", noise(key, 1 << 20)]);
-        fill(client, "k", 0..3, 2 << 20, &[]);
-    });
+    let push = |at: usize| args!["RPUSH", format!("list{}", at % 8), noise(at, 1 << 20)];
+    let (server, file_bytes) = filled(|client| run(client, 8 * 20, push));
     let mut client = server.client();
-    // After this compaction no survey of the files is under way, which might find the list first.
-    assert_eq!(client.ask("DEL k0 k1 k2"), Value::Int(3));
-    shrinks_to(&server, file_bytes - 5 * MIB);
-    assert_eq!(client.ask("DEL list"), Value::Int(1));
-    shrinks_to(&server, MIB);
+    assert_eq!(client.ask("DEL list3"), Value::Int(1));
+    shrinks_to(&server, file_bytes - 19 * MIB);
     eventually("it is counted", || client.info("garbage_freed") == 1);
 }
 
