@@ -74,6 +74,8 @@ named! {
     UnpreparedBytes ("unprepared-bytes", 1..=20_000),
     PatchSmallValue ("patch-small-value", 1..=3),
     BlobBytes ("blob-bytes", 8..=2_000),
+    FileBytes ("file-bytes", 16_384..=1_000_000),
+    FilesOpen ("files-open", 20..=40),
 }
 
 named! {

@@ -65,6 +65,13 @@ fn the_smallest_budget_gives_three_buffers_a_third_of_a_value_each() {
 }
 
 #[test]
+fn what_many_cores_take_comes_out_of_the_caches() {
+    let [few, many] = [8, 64].map(|cores| MemoryBudget::from_budget(1 << 30, cores, cores).unwrap());
+    assert_eq!((few.tables, many.tables), ((3 << 30) / 100, 96 * MIB));
+    assert!(many.hot_cache < few.hot_cache);
+}
+
+#[test]
 fn a_budget_below_the_floor_is_refused_with_the_floor() {
     let error = MemoryBudget::from_budget(MEMORY_BUDGET_MIN_BYTES - 1, 1, 1).unwrap_err();
     assert!(error.contains("67108863") && error.contains("64 MiB"), "{error}");

@@ -26,9 +26,12 @@ pub enum FastPath {
     /// Internal: large values get a column family that is not compacted. Those that are there stay without it.
     #[doc(hidden)]
     BlobFamily,
+    /// Internal: a busy core checks its timers every few milliseconds, not only as often as an idle one.
+    #[doc(hidden)]
+    FrequentTicks,
 }
 
-const NAMES: [(&str, FastPath); 8] = [
+const NAMES: [(&str, FastPath); 9] = [
     ("write-batch", FastPath::WriteBatch),
     ("list-ends", FastPath::ListEnds),
     ("plain-commands", FastPath::PlainCommands),
@@ -37,6 +40,7 @@ const NAMES: [(&str, FastPath); 8] = [
     ("piece-family", FastPath::PieceFamily),
     ("time-slices", FastPath::TimeSlices),
     ("blob-family", FastPath::BlobFamily),
+    ("frequent-ticks", FastPath::FrequentTicks),
 ];
 
 static OFF: LazyLock<Result<Vec<FastPath>, String>> =

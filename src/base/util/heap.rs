@@ -26,10 +26,8 @@ pub fn of_value(len: usize) -> usize {
 
 /// Resident memory of the process, bytes. None if /proc cannot be read.
 pub fn resident_bytes() -> Option<u64> {
-    /// On every machine this server is built for.
-    const PAGE_BYTES: u64 = 4096;
     let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * PAGE_BYTES)
+    Some(pages * rustix::param::page_size() as u64)
 }
 
 #[cfg(test)]
