@@ -5,6 +5,7 @@
 
 pub mod client_limits;
 mod client_memory;
+mod cores;
 mod data_dirs;
 mod edit;
 mod file;
@@ -341,15 +342,10 @@ impl Config {
             (0, tls_port) => self.port = tls_port,
             _ => {}
         }
-        if self.cores == 0 {
-            self.cores = match self.pin_cpus.0.len() {
-                0 => machine::cores(machine::cpus()),
-                pinned => pinned as u16,
-            };
-        }
         if self.memory_budget == 0 {
             self.memory_budget = (machine::memory_bytes() / 4).max(MEMORY_BUDGET_MIN_BYTES);
         }
+        self.choose_cores();
         if self.binlog_retention_bytes == NOT_GIVEN {
             self.binlog_retention_bytes = Config::default().binlog_retention_bytes;
             self.computed.push("binlog_retention_bytes");
@@ -427,8 +423,8 @@ impl Config {
         self.primary()?;
         let shards = if self.shards == 0 { self.cores } else { self.shards };
         MemoryBudget::from_budget(self.memory_budget, self.cores, shards)
-            .map(drop)
-            .map_err(|e| format!("memory_budget: {e}"))
+            .map_err(|e| format!("memory_budget: {e}"))?;
+        self.check_budget_of_cores()
     }
 
     /// The defaults while `cluster_clients` is on.
@@ -450,37 +446,6 @@ impl Config {
             () => return Ok(()),
         };
         Err(format!("cluster_clients needs {key} = {value}, which it sets itself: leave {key} out"))
-    }
-
-    fn check_core_ports(&self) -> Result<(), String> {
-        if !self.shard_aware_ports {
-            return Ok(());
-        }
-        let last = self.first_core_port() + u32::from(self.cores) - 1;
-        if last > u32::from(u16::MAX) {
-            return Err(format!("shard_aware_ports: the last core's port would be {last}, above 65535"));
-        }
-        let own = self.first_core_port()..=last;
-        if own.contains(&u32::from(self.port)) {
-            return Err(format!("shard_aware_port_base: a core's own port would be `port`, {}", self.port));
-        }
-        if self.tls_port == 0 || !self.has_plain_port() {
-            return Ok(());
-        }
-        let plain: Vec<u32> = own.clone().chain([self.port.into()]).collect();
-        let apart = i64::from(self.tls_port) - i64::from(self.port);
-        let meets = |port: &u32| match u16::try_from(i64::from(*port) + apart) {
-            Ok(port) => port == 0 || plain.contains(&port.into()),
-            Err(_) => true,
-        };
-        if plain.iter().any(meets) {
-            return Err(format!(
-                "tls_port: with shard_aware_ports, the cores' encrypted ports are as far from {} as their others from {}, \
-                 and these meet: choose it farther away",
-                self.tls_port, self.port
-            ));
-        }
-        Ok(())
     }
 
     /// Checks that the settings for encryption between nodes are consistent.
@@ -566,25 +531,6 @@ impl Config {
                 self.replicaof
             )),
         }
-    }
-
-    fn first_core_port(&self) -> u32 {
-        match self.shard_aware_port_base {
-            0 => u32::from(self.port) + 1,
-            base => u32::from(base),
-        }
-    }
-
-    /// A core's own port, if cores have such.
-    pub fn core_port(&self, core: u16) -> Option<u16> {
-        let port = self.first_core_port() + u32::from(core);
-        self.shard_aware_ports.then(|| port.try_into().expect("checked when the configuration was loaded"))
-    }
-
-    /// The same for encrypted connections.
-    pub fn core_tls_port(&self, core: u16) -> Option<u16> {
-        let port = self.core_port(core).filter(|_| self.tls_port > 0)?;
-        Some(moved(port, i32::from(self.tls_port) - i32::from(self.port)))
     }
 
     /// How long a replica that keeps up may be silent. None: as in Redis, a lag of 0 switches `min-replicas-to-write` off.

@@ -13,10 +13,13 @@ pub(super) fn cpus() -> u16 {
     thread::available_parallelism().map_or(1, |cpus| cpus.get().min(1024) as u16)
 }
 
-/// How many cores serve clients on this many CPUs. On two CPUs, a second core would share its CPU with the
-/// clients and everything else, and the server would be slower than with one.
-pub(super) fn cores(cpus: u16) -> u16 {
-    if cpus == 2 { 1 } else { cpus }
+/// How many cores serve clients on this many CPUs. A quarter of the CPUs, and at least one, is left for replication and
+/// compactions. `shards` is 0 unless their number is fixed already. If they cannot be spread evenly over the cores, more
+/// CPUs become cores, since the busiest core limits the node.
+pub(super) fn cores(cpus: u16, shards: u16) -> u16 {
+    let cores = (cpus - (cpus / 4).max(1)).max(1);
+    // On two CPUs, a second core would share its CPU with the clients and everything else.
+    if cpus == 2 || shards.is_multiple_of(cores) { cores } else { shards.clamp(cores, cpus) }
 }
 
 /// Memory that this process may use: the machine's, or that of the narrowest control group, if it is less.
@@ -94,6 +97,13 @@ mod tests {
         assert_eq!(mem_total("MemTotal:       24576000 kB\nMemFree: 1 kB\n"), Some(24_576_000 << 10));
         assert_eq!(mem_total("nothing"), None);
         assert!(cpus() >= 1 && memory_bytes() > 64 << 20);
+    }
+
+    #[test]
+    fn a_quarter_of_the_cpus_is_left_unless_the_shards_need_it() {
+        assert_eq!([1, 2, 3, 4, 8, 32, 128].map(|cpus| cores(cpus, 0)), [1, 1, 2, 3, 6, 24, 96]);
+        assert_eq!([8, 24, 28, 32, 48, 64].map(|shards| cores(32, shards)), [24, 24, 28, 32, 24, 32]);
+        assert_eq!(cores(2, 2), 1);
     }
 
     #[test]

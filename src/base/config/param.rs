@@ -262,10 +262,10 @@ pub static PARAMS: &[Param] = &[
         "Once a script has run for this many milliseconds, clients get a BUSY error instead of waiting for \
          it. 0 means never."),
     row!(Cores, cores, "cores", ["thread-num"], AtStart, integer(0, 1024),
-        "The number of threads that serve clients, each pinned to its own CPU. 0 means one for each \
-         available CPU, but only one if there are two CPUs."),
+        "The number of threads that serve clients, each pinned to its own CPU. 0 means three quarters of \
+         the available CPUs, or more if that spreads the shards of the data directory evenly."),
     row!(Cores, pin_cpus, "pin-cpus", [], AtStart, Kind::Text,
-        "The CPUs to use, such as \"0,2-3\". Empty means all available CPUs."),
+        "The CPUs of the cores, such as \"0,2-3\". Empty lets the server choose among the available CPUs."),
     row!(Cores, io_backend, "io-backend", [], AtStart, Kind::Choice(IoBackend::WORDS),
         "How cores wait for sockets and for reads from disk. auto uses io_uring if the host allows it, and \
          epoll otherwise."),
