@@ -5,7 +5,7 @@ use crate::common::blocking::close;
 use crate::hub::Hub;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::{Repair, Replicate, Replicated};
-use haypile_storage::store::{Closing, has_suspects};
+use haypile_storage::store::{Closing, errors_without_file, has_suspects};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -35,11 +35,16 @@ struct Containment {
     stage: Stage,
     paused_until: Option<Instant>,
     error: Option<String>,
+    /// `errors_without_file` when the ends of the files were last read.
+    errors_seen: u64,
 }
 
 pub async fn run(hub: Rc<Hub>) {
     let (cores, report) = (&hub.cores, &hub.cores.published.damage);
-    let mut all: Vec<_> = cores.shards().map(|_| Containment::default()).collect();
+    // The start has replaced the files behind earlier errors.
+    let errors_seen = errors_without_file();
+    let mut all: Vec<_> =
+        cores.shards().map(|_| Containment { errors_seen, ..Containment::default() }).collect();
     for shard in shard::working(cores) {
         let replaced = shard::look(cores, shard).await.files.replaced();
         if replaced > 0 {
@@ -97,13 +102,17 @@ impl Containment {
 
     async fn step(&mut self, hub: &Hub, shard: ShardId) -> Result<(), String> {
         let cores = &hub.cores;
+        let errors = errors_without_file();
+        if errors > self.errors_seen && self.damaged.is_empty() {
+            let files = shard::look(cores, shard).await.files;
+            on_store(move || files.suspect_damaged_ends()).await?;
+        }
+        self.errors_seen = errors;
         if has_suspects(&cores.published.disks.shard_dir(shard)) {
             let files = shard::look(cores, shard).await.files;
             let found = on_store(move || files.take_damaged()).await?;
             let new = found.into_iter().filter(|number| self.damaged.insert(*number)).count();
-            let mut report = cores.published.damage.lock();
-            report.damaged_files += new as u64;
-            report.unreplaced_files += new as u64;
+            cores.published.damage.lock().note_found(new as u64);
         }
         match std::mem::take(&mut self.stage) {
             Stage::Closing(old) if old.is_in_use() => {

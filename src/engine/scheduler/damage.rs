@@ -27,6 +27,17 @@ pub struct DamageReport {
 }
 
 impl DamageReport {
+    /// Internal: counts files that were just found damaged. No operator has given up what they lose, even in a slot whose
+    /// salvage was interrupted.
+    #[doc(hidden)]
+    pub fn note_found(&mut self, files: u64) {
+        self.damaged_files += files;
+        self.unreplaced_files += files;
+        if files > 0 {
+            self.given_up.clear();
+        }
+    }
+
     /// Why damage remains. Empty if none does, or nothing has been tried yet.
     pub fn why_damaged(&self) -> &str {
         if self.unreplaced_files > 0 { &self.why_unreplaced } else { &self.why_unhealed }
@@ -105,5 +116,21 @@ impl SharedDamage {
 
     pub fn request_scrub(&self) {
         self.lock().scrub.is_wanted = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haypile_base::slot::{Slot, TableId};
+
+    #[test]
+    fn a_salvage_does_not_give_up_later_damage() {
+        let mut report =
+            DamageReport { given_up: set::of([(TableId(0), Slot(7))]), ..DamageReport::default() };
+        report.note_found(0);
+        assert_eq!(set::count(&report.given_up), 1);
+        report.note_found(2);
+        assert!(report.given_up.is_empty() && report.is_damaged());
     }
 }

@@ -176,6 +176,9 @@ impl Maintenance {
         if (2.0 * level).max(fill).max(disk_backlog) >= HURRY_FROM || shard.is_full() {
             yielding::hurry();
         }
+        if 2.0 * level >= HURRY_FROM {
+            shard.data.store.note_backlog();
+        }
         self.sealing.check_triggers(shard, &self.wholes, level, monotonic_ms);
         Ok(())
     }

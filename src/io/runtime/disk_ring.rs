@@ -40,6 +40,13 @@ pub trait Read: Send + 'static {
     /// checksums.
     fn learn(offset: u64, bytes: &[u8], output: &Self::Output) -> Option<u32>;
 
+    /// Internal: whether a `pread` of this length begins work that must not fail halfway, such as opening a file. The read is
+    /// then given back.
+    #[doc(hidden)]
+    fn needs_thread(_len: usize) -> bool {
+        false
+    }
+
     /// How many bytes after a missing part the read will probably need too; if negative, before it.
     fn read_ahead(&self) -> i64 {
         0
@@ -216,7 +223,7 @@ impl<R: Read> Reads<R> {
         let (mut missing, mut taken, mut may_fetch) = (SmallVec::new(), None, running.runs < RUNS_MAX);
         let answer = |call: &PreadCall<'_>| {
             let part = call.part();
-            let is_short = part.len <= PART_MAX_BYTES;
+            let is_short = part.len <= PART_MAX_BYTES && !R::needs_thread(part.len);
             let is_cached =
                 || is_short && running.way == Way::Cached && call.try_cache(self.page_cache.probe());
             // Most first runs need not know which file it is.

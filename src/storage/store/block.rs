@@ -25,6 +25,8 @@ pub(super) const MERGE: u8 = 2;
 pub(super) const KEY_END_BYTES: usize = 8;
 /// Each block is followed by its compression type and checksum.
 pub(super) const BLOCK_END_BYTES: usize = 5;
+/// RocksDB's `format_version`.
+pub(super) const TABLE_FORMAT: i32 = 6;
 /// A block ends with its number of restart points, in four bytes. These are the upper three bytes if the
 /// block has a hash index, which implies fewer than 256 restart points. Index and filter blocks never have a
 /// hash index.

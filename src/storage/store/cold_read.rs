@@ -107,6 +107,12 @@ impl ColdRead {
         Some(fetched)
     }
 
+    /// Internal: whether RocksDB may be opening a file when it reads so many bytes. It begins with the footer.
+    #[doc(hidden)]
+    pub fn opens_file(len: usize) -> bool {
+        len == super::damage::table::FOOTER_BYTES
+    }
+
     /// About how many bytes of a file the read needs beyond the block that it lacks: negative if they lie before it.
     pub fn read_ahead(&self) -> i64 {
         let [Want::Elements { range, elements_max, bytes_max }] = &self.wanted.0[..] else { return 0 };

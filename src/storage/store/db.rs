@@ -71,6 +71,9 @@ pub struct Store {
     readers: ReadersBefore,
     /// A repair may have come between the files of one flush.
     until_flushed: Cell<Option<IngestGuard>>,
+    /// For `OpenDb::sum_over_files`.
+    last_file_bytes: Cell<Option<(u64, u64)>>,
+    last_reader_bytes: Cell<Option<(u64, u64)>>,
 }
 
 impl Store {
@@ -125,6 +128,8 @@ impl Store {
             is_new: Cell::new(false),
             readers: ReadersBefore::default(),
             until_flushed: Cell::new(None),
+            last_file_bytes: Cell::new(None),
+            last_reader_bytes: Cell::new(None),
         };
         store.check_format(store.open.db.path())?;
         store.open.adapt_to_files()?;
@@ -155,7 +160,19 @@ impl Store {
 
     /// The size of the files. Costs as much as `pressure`.
     pub fn file_bytes(&self) -> Result<u64, StoreError> {
-        self.open.sum(LIVE_SST_FILES_SIZE)
+        self.open.sum_over_files(LIVE_SST_FILES_SIZE, &self.last_file_bytes)
+    }
+
+    /// Internal: whether the files may have keys that expire.
+    #[doc(hidden)]
+    pub fn has_time_index(&self) -> bool {
+        self.open.db.has_files(Family::Time)
+    }
+
+    /// Internal: lets compactions use more threads for a while.
+    #[doc(hidden)]
+    pub fn note_backlog(&self) {
+        self.open.setup.shared.threads.note_backlog();
     }
 
     /// A job that reads what was not in memory.
@@ -313,8 +330,10 @@ impl Store {
             // These three are properties of the whole database.
             running_compactions: self.open.count(Family::Row, NUM_RUNNING_COMPACTIONS)?,
             background_errors: self.open.count(Family::Row, BACKGROUND_ERRORS)?,
-            table_reader_bytes: self.open.sum(ESTIMATE_TABLE_READERS_MEM)?,
-            live_bytes: self.open.sum(LIVE_SST_FILES_SIZE)?,
+            table_reader_bytes: self
+                .open
+                .sum_over_files(ESTIMATE_TABLE_READERS_MEM, &self.last_reader_bytes)?,
+            live_bytes: self.file_bytes()?,
             block_cache_bytes: self.open.count(Family::Row, BLOCK_CACHE_USAGE)?,
             ..FileStats::default()
         })

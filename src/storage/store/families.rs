@@ -73,6 +73,16 @@ impl Database {
         self.has(family) && matches!(bytes(), Ok(Some(1..)))
     }
 
+    /// The `rocksdb` crate cannot change the options of a whole database.
+    pub fn set_max_open_files(&self, files: i32) -> Result<(), String> {
+        let value = CString::new(files.to_string()).expect("digits are not zero");
+        let (keys, values) = ([c"max_open_files".as_ptr()], [value.as_ptr()]);
+        // SAFETY: the database is open, and each array has one C string that outlives the call.
+        checked(|error| unsafe {
+            ffi::rocksdb_set_db_options(self.db.as_raw_ptr(), 1, keys.as_ptr(), values.as_ptr(), error);
+        })
+    }
+
     /// Those of these families that the database has.
     pub fn existing<const N: usize>(&self, families: [Family; N]) -> impl Iterator<Item = Family> {
         families.into_iter().filter(|family| self.has(*family))

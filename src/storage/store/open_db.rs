@@ -10,6 +10,7 @@ use super::families::{Database, Handle};
 use super::key::{Family, Generation, row_key, system};
 use super::large_indexes::LargeIndexes;
 use super::lookup::reading;
+use super::open_files::Opening;
 use super::options::{self, LevelSizes, SharedMemory, StoreOptions};
 use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
@@ -19,8 +20,9 @@ use super::system_rows::SystemRows;
 use super::{DIRECTORY_FORMAT, StoreError, WITH_OPERANDS, full_disk, kept_files, torn_manifest};
 use haypile_base::util::fast_paths::FastPath;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::properties::{LIVE_SST_FILES_SIZE, num_files_at_level};
+use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, LIVE_SST_FILES_SIZE, PropName, num_files_at_level};
 use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -95,6 +97,7 @@ impl OpenDb {
         kept_files::bring_back(dir).map_err(failed)?;
         let lost = Lost::read(dir).map_err(failed)?;
         has_lost.fetch_or(!lost.is_empty(), Ordering::Release);
+        let opening = Opening::choose(dir, shared.open_files, &mut database);
         let opened =
             torn_manifest::open_without_tail(dir, || DB::open_cf_descriptors(&database, dir, families()));
         let db = opened.map_err(failed)?.map_err(StoreError::of("opening the store"))?;
@@ -110,6 +113,7 @@ impl OpenDb {
         };
         let sst_builder = sst_builder.map_or_else(new_builder, Ok)?;
         let db = Arc::new(Database::new(db, lost));
+        opening.finish(&db)?;
         filter_state.open(&db);
         let usual_sizes = LevelSizes::of(options.memtable_target_bytes);
         let of_blobs = options::family_options(Family::Blob, options, shared, &filter_state);
@@ -192,6 +196,7 @@ impl OpenDb {
             all.data_bytes += sizes.data_bytes;
             all.files += count_files(&self.db, family)?;
         }
+        all.files = all.files.min(self.setup.shared.open_files);
         self.blocks.resize(told.0, all);
         *told = (all, file_bytes);
         Ok(())
@@ -278,6 +283,19 @@ impl OpenDb {
         let bytes =
             bytes.try_into().map_err(|_| StoreError::damaged("one of the system rows", "length", &key))?;
         Ok(Some(bytes))
+    }
+
+    /// As `sum`, for a property that takes time for each file. It is asked again only when the files have changed.
+    pub fn sum_over_files(
+        &self,
+        property: &PropName,
+        last: &Cell<Option<(u64, u64)>>,
+    ) -> Result<u64, StoreError> {
+        let version = self.sum(CURRENT_SUPER_VERSION_NUMBER)?;
+        match last.get() {
+            Some((of, sum)) if of == version => Ok(sum),
+            _ => self.sum(property).inspect(|sum| last.set(Some((version, *sum)))),
+        }
     }
 
     pub fn sum(&self, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {

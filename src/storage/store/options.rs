@@ -2,16 +2,21 @@
 //! own memtables stay empty.
 
 use super::StoreError;
+use super::block::TABLE_FORMAT;
 use super::block_cache::BlockCache;
 use super::compaction_filter::{Factory, FilterState};
+use super::compaction_threads::CompactionThreads;
 use super::key::Family;
 use super::large_indexes::BLOOM_BITS_PER_KEY;
 use super::operand::set_merge_operator;
+use haypile_base::knobs::Knob;
+use haypile_base::limits::cores::OPEN_FILES_PER_SHARD_MIN;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, ChecksumType, ColumnFamilyDescriptor, CompactionPri, DB,
-    DBCompressionType, DataBlockIndexType, Env, LogLevel, Options,
+    DBCompressionType, DataBlockIndexType, LogLevel, Options,
 };
 use std::ffi::c_int;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,8 +33,9 @@ pub struct StoreOptions {
 #[derive(Clone)]
 pub struct SharedMemory {
     pub(super) blocks: Arc<BlockCache>,
-    env: Env,
-    jobs: c_int,
+    pub(super) threads: CompactionThreads,
+    /// The most files that each store keeps open.
+    pub(super) open_files: usize,
 }
 
 impl SharedMemory {
@@ -38,10 +44,26 @@ impl SharedMemory {
     /// RocksDB's own way to lower that is the idle class, which gets next to nothing of a disk that is being read.
     pub fn new(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, StoreError> {
         let blocks = Arc::new(BlockCache::new(block_cache_bytes));
-        let mut env = Env::new().map_err(StoreError::of("RocksDB environment"))?;
-        let compactions = c_int::try_from(compaction_threads.clamp(1, 64)).expect("at most 64");
-        env.set_low_priority_background_threads(compactions);
-        Ok(SharedMemory { blocks, env, jobs: compactions })
+        let threads =
+            CompactionThreads::start(compaction_threads).map_err(StoreError::of("RocksDB environment"))?;
+        Ok(SharedMemory { blocks, threads, open_files: OPEN_FILES })
+    }
+
+    /// Internal: allows up to `most` threads while compactions are behind. They get the CPUs and the niceness of the
+    /// caller's thread.
+    #[doc(hidden)]
+    pub fn with_threads_for_backlog(mut self, most: usize) -> io::Result<SharedMemory> {
+        self.threads.allow(most).map(|()| self)
+    }
+
+    /// Internal: each store keeps at most about so many files open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_open_files(self, most: usize) -> SharedMemory {
+        /// RocksDB takes a higher number for no bound.
+        const BOUND_MAX: usize = 1 << 21;
+        let open_files = Knob::FilesOpen.lower(most).clamp(OPEN_FILES_PER_SHARD_MIN, BOUND_MAX);
+        SharedMemory { open_files, ..self }
     }
 
     /// Bytes in the block cache.
@@ -57,6 +79,9 @@ impl SharedMemory {
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
+
+/// For the stores of tools, which may have no more than the usual 1,024 descriptors.
+const OPEN_FILES: usize = 256;
 
 /// How many level 0 files are compacted together. The more there are, the less often the level below is
 /// rewritten. A row lookup reads only the files whose filters match, but a range scan reads all of them.
@@ -96,7 +121,6 @@ const ELEMENT_BLOCK_BYTES: usize = 8 << 10;
 /// Only one in this many index entries stores its full key and offset. That shrinks the index to less than a
 /// third, and a search takes no longer.
 const INDEX_RESTART_INTERVAL: i32 = 8;
-pub(super) const TABLE_FORMAT: i32 = 6;
 /// On blocks of this size, level 1 leaves text 3 % larger than the usual level 3, and takes two thirds of the
 /// time.
 const ZSTD_LEVEL: c_int = 1;
@@ -108,8 +132,8 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     db.create_if_missing(options.create);
     db.create_missing_column_families(true);
     db.set_paranoid_checks(true);
-    db.set_env(&shared.env);
-    db.set_max_background_jobs(shared.jobs);
+    db.set_env(&shared.threads.env);
+    db.set_max_background_jobs(shared.threads.usual);
     db.set_max_subcompactions(1);
 
     db.set_avoid_unnecessary_blocking_io(true);
@@ -117,8 +141,9 @@ pub(super) fn database(options: &StoreOptions, shared: &SharedMemory) -> Options
     // still has to write its options file.
     db.set_manifest_preallocation_size(MIB);
 
-    // With a limit, RocksDB would close files, and a cache-only read of a closed file is a miss.
-    db.set_max_open_files(-1);
+    db.set_max_open_files(shared.open_files as c_int);
+    // Each part of the table cache rounds its share of the bound up.
+    db.set_table_cache_num_shard_bits((shared.open_files / 256).clamp(1, 16).ilog2() as c_int);
     db.set_skip_stats_update_on_db_open(true);
 
     db.set_bytes_per_sync(MIB as u64);
@@ -184,7 +209,7 @@ impl LevelSizes {
         /// RocksDB's default.
         const COMPACTION_FILES: u64 = 25;
         let target = memtable_bytes.max(MIB);
-        let file = target.clamp(8 * MIB, 64 * MIB) as u64;
+        let file = Knob::FileBytes.lower(target.clamp(8 * MIB, 64 * MIB) as u64);
         LevelSizes { base: (target * L0_COMPACT_MEMTABLES) as u64, file, compaction: COMPACTION_FILES * file }
     }
 

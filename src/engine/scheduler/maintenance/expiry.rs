@@ -130,6 +130,10 @@ impl Expiry {
         if !admits {
             return;
         }
+        if !shard.data.store.has_time_index() {
+            self.lag_ms = 0;
+            return;
+        }
         self.round = Some(Round { until_ms, ..Round::default() });
         self.retry_from_ms = self.retry_from_ms.min(shard.data.take_earliest_flushed_expiry());
         let (id, after, reader) = (shard.id, self.after.clone(), shard.data.store.reader());

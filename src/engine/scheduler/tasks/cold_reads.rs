@@ -43,6 +43,10 @@ impl Read for TaskRead {
         self.read.read_ahead()
     }
 
+    fn needs_thread(len: usize) -> bool {
+        ColdRead::opens_file(len)
+    }
+
     /// RocksDB has checked the block with the salt in the file's footer, so that need not be read again.
     fn learn(offset: u64, bytes: &[u8], found: &ColdReadResult) -> Option<u32> {
         Block { offset, bytes }.salt().filter(|_| found.result.is_ok())

@@ -2,6 +2,7 @@
 
 use super::lost::Lost;
 use super::replace::{damaged_among, file_path, replace};
+use super::table::Table;
 use super::{directories, needed_log, suspects};
 use crate::store::open_db::OpenDb;
 use crate::store::{Store, StoreError};
@@ -43,6 +44,17 @@ impl Repairs {
     /// Has a file verified, and replaced if it is damaged.
     pub fn suspect(&self, number: u64) {
         suspects::add(&self.open.setup.home.to_string_lossy(), number);
+    }
+
+    /// Internal: reads the end of each file, and suspects those where it is damaged.
+    #[doc(hidden)]
+    pub fn suspect_damaged_ends(&self) -> Result<(), StoreError> {
+        for (number, (path, _)) in self.list()? {
+            if Table::open(&path).is_ok_and(Table::has_damaged_end) {
+                self.suspect(number);
+            }
+        }
+        Ok(())
     }
 
     /// Verifies the files that errors have named since the last call. Returns the numbers of the damaged ones.

@@ -5,12 +5,23 @@ use haypile_base::util::locked;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A file that is left out is named again by the next error.
 const SUSPECTS_MAX: usize = 1024;
 
 /// Texts that end with a directory, each with the number of a file in it.
 static SUSPECTS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+
+/// RocksDB parses the properties of a file that it opens before it verifies them. This error names no file.
+const OF_PROPERTIES: &str = "Corruption: properties unsorted";
+static ERRORS_OF_PROPERTIES: AtomicU64 = AtomicU64::new(0);
+
+/// Internal: whenever this number has grown, any store may have a file for `Repairs::suspect_damaged_ends`.
+#[doc(hidden)]
+pub fn errors_without_file() -> u64 {
+    ERRORS_OF_PROPERTIES.load(Relaxed)
+}
 
 /// The file that an error of RocksDB calls damaged or unreadable.
 pub(super) fn named_by(error: &str) -> Option<(&str, u64)> {
@@ -21,12 +32,17 @@ pub(super) fn named_by(error: &str) -> Option<(&str, u64)> {
 }
 
 pub fn is_damage(error: &str) -> bool {
-    named_by(error).is_some()
+    named_by(error).is_some() || error.contains(OF_PROPERTIES)
 }
 
 /// Returns whether the error is about a damaged file.
 pub fn note(error: &str) -> bool {
-    named_by(error).inspect(|(dir, number)| add(dir, *number)).is_some()
+    match named_by(error) {
+        Some((dir, number)) => add(dir, number),
+        None if is_damage(error) => drop(ERRORS_OF_PROPERTIES.fetch_add(1, Relaxed)),
+        None => return false,
+    }
+    true
 }
 
 pub(super) fn add(dir: &str, number: u64) {

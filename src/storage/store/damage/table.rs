@@ -1,16 +1,15 @@
 //! Reads an SST file without RocksDB, which gives up at the first bad block and never verifies what it has cached.
 
 use super::blocks::{self, Handle, split_key};
-use super::small_files::unknown;
+use super::small_files::{take_number, unknown};
 use crate::sectors::{Sectors, WINDOW_BYTES};
-use crate::store::block::{BLOCK_END_BYTES, Block, KEY_END_BYTES, LZ4, PLAIN, ZSTD, checksum};
-use crate::store::options::TABLE_FORMAT;
+use crate::store::block::{BLOCK_END_BYTES, Block, KEY_END_BYTES, LZ4, PLAIN, TABLE_FORMAT, ZSTD, checksum};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-pub(super) const FOOTER_BYTES: usize = 53;
+pub(in crate::store) const FOOTER_BYTES: usize = 53;
 /// Where the footer has its own checksum, the file's salt, the size of the meta index, and the format.
 const FOOTER_FIELDS: [usize; 4] = [5, 9, 13, 41];
 pub(super) const INDEX: &[u8] = b"rocksdb.index";
@@ -50,6 +49,19 @@ pub fn verify_file(path: &Path, pace: &mut dyn FnMut(u64) -> io::Result<()>) -> 
         }
     }
     Ok(pace(table.sectors.len - paced)?)
+}
+
+/// The numbers with these names in a file's properties, each without "rocksdb."; 0 for one that it lacks.
+pub(in crate::store) fn read_properties<const N: usize>(
+    path: &Path,
+    names: [&str; N],
+) -> Result<[u64; N], FileError> {
+    let mut table = Table::open(path)?;
+    let handle = table.meta_index()?.remove(PROPERTIES).ok_or_else(|| unknown("the meta index"))?;
+    let block = table.block(handle)?;
+    let mut properties = BTreeMap::from_iter(blocks::entries(&block).ok_or_else(|| unknown("a property"))?);
+    let number = |name| properties.get_mut(format!("rocksdb.{name}").as_bytes()).and_then(take_number);
+    Ok(names.map(number).map(Option::unwrap_or_default))
 }
 
 pub(super) fn footer(offset: u64, salt: u32, meta_index_bytes: u32) -> [u8; FOOTER_BYTES] {
