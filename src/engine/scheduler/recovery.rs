@@ -8,6 +8,7 @@ mod cuts;
 mod files;
 mod replicated;
 pub mod salvage;
+mod together;
 
 #[doc(hidden)]
 pub use cuts::lost_ends;
@@ -47,6 +48,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
+use together::together;
 
 /// What all shards of a node are opened with.
 pub struct Opening<'a> {
@@ -149,16 +151,15 @@ fn recover_with(
     dir_of: impl Fn(ShardId) -> PathBuf,
     disks: Option<&Disks>,
 ) -> Result<Vec<ShardPlan>, Fault> {
-    let count = opening.placement.shard_count();
-    let mut plans = Vec::new();
-    for shard in (0..count).map(ShardId) {
-        let plan = open_store(opening, shard, dir_of(shard))?;
+    let dirs = opening.placement.shards().map(|shard| (shard, dir_of(shard))).collect();
+    let mut plans = together(dirs, |(shard, dir)| {
+        let plan = open_store(opening, shard, dir)?;
         // All logs are synced before any replay, because a replay may write SST files, and those must not hold what a
         // power failure could still lose.
         let fault = |error| Fault::new(format!("syncing the log of shard {}", shard.0), error);
         binlog::make_durable(&*plan.disk, &plan.log).map_err(fault)?;
-        plans.push(plan);
-    }
+        Ok(plan)
+    })?;
     // Even a single shard has commit records, if the node was a replica.
     resolve_transactions(&mut plans, disks)?;
     Ok(plans)
@@ -220,7 +221,7 @@ fn flush_bytes(budget: &MemoryBudget) -> u64 {
 /// Decides where each log ends and which participant records are missing, and restores the `CommitRecords` of every
 /// shard.
 fn resolve_transactions(plans: &mut [ShardPlan], disks: Option<&Disks>) -> Result<(), Fault> {
-    let logs: Vec<LogTransactions> = plans.iter().map(transactions_of).collect::<Result<_, _>>()?;
+    let logs = together(plans.iter_mut().collect(), |plan| transactions_of(plan))?;
     let ends = disks.map_or_else(|| cut_what_depends_on_lost(&logs), |disks| cut_on_disks(&logs, disks));
     let persisted: Vec<Lsn> = plans.iter().map(|plan| plan.resume.persisted).collect();
     if let Some((shard, why)) = lost_ends(&logs, &ends, &persisted).pop() {
