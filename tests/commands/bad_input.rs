@@ -461,16 +461,16 @@ fn empty_values_stay_and_are_kept() {
 #[test]
 fn a_second_server_on_the_port_is_refused() {
     let mut server = server();
-    let said = refused_on(server.port(), &[]);
+    let said = refused_on(server.port());
     assert!(said.contains(&server.port().to_string()) && said.contains("in use"), "{said}");
     check_alive(&mut server);
 }
 
 /// As `refused`, with this port and a new data directory.
-fn refused_on(port: u16, before: &[&str]) -> String {
+fn refused_on(port: u16) -> String {
     let dir = tempfile::tempdir().expect("the temporary directory is writable");
     let mut command = Command::new("timeout");
-    command.arg("30").args(before).arg(haypile_binary());
+    command.arg("30").arg(haypile_binary());
     command.args([
         "server",
         "--shards",
@@ -490,8 +490,10 @@ fn refused_on(port: u16, before: &[&str]) -> String {
 }
 
 #[test]
-fn too_little_locked_memory_is_refused_with_a_way_out() {
-    let said = refused_on(29_998, &["prlimit", "--memlock=65536:65536", "--"]);
+fn too_little_locked_memory_for_io_uring_is_refused_with_a_way_out() {
+    let under = ["prlimit", "--memlock=65536:65536", "--"].map(String::from).to_vec();
+    let options = Options { under, ..Options::shards(1).with(&["--io-backend", "io_uring"]) };
+    let said = Server::prepare(options).refused_restart();
     for part in ["65536", "ulimit -l", "locked memory"] {
         assert!(said.contains(part), "{part} is missing in: {said}");
     }

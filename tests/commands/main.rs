@@ -24,6 +24,7 @@ mod json_paths;
 mod key_counts;
 mod keyspace;
 mod large_commands;
+mod many_cores;
 mod many_members;
 mod memory_budget;
 mod migrate;

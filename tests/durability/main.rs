@@ -13,6 +13,7 @@ mod eviction;
 mod full_disk;
 mod long_strings;
 mod lost_directory;
+mod many_files;
 mod power_loss;
 mod reclaimed_bytes;
 mod reclaimed_space;

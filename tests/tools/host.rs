@@ -87,30 +87,42 @@ fn works(program: &str, arguments: &[&str]) -> bool {
 }
 
 /// Linux counts rings as locked memory from 6.14 on, except root's.
-#[test]
-fn cores_whose_rings_exceed_the_locked_memory_are_refused_with_what_they_need() {
+fn counts_rings() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("Linux has it");
-    let version: Vec<u32> = release.split('.').take(2).flat_map(str::parse).collect();
+    release.split('.').take(2).flat_map(str::parse).collect::<Vec<u32>>() >= vec![6, 14]
+}
+
+fn with_locked_memory(bytes: u64, arguments: &str) -> Started {
     let as_user = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
-    let is_root = rustix::process::geteuid().is_root();
-    let limited = |bytes: u64| {
-        let limit = format!("--memlock={bytes}:{bytes}");
-        let by = [&["prlimit", &limit][..], if is_root { &as_user } else { &[] }].concat();
-        Started::new(&by, &["--cores", "6", "--memory-budget", "128MiB"], |_| {})
+    let (is_root, limit) = (rustix::process::geteuid().is_root(), format!("--memlock={bytes}:{bytes}"));
+    let by = [&["prlimit", &limit][..], if is_root { &as_user } else { &[] }].concat();
+    Started::new(&by, &arguments.split(' ').collect::<Vec<_>>(), |_| {})
+}
+
+/// One after the other, since the kernel counts the rings of all processes of a user together.
+#[test]
+fn cores_make_do_with_the_locked_memory_or_say_what_they_need() {
+    let serves_with = |mut server: Started, backend: &str, warning: &str| {
+        assert_eq!(server.client().ask("SET k v"), Value::ok(), "{}", server.log());
+        if counts_rings() {
+            assert!(server.client().info_text().contains(&format!("multiplexing_api:{backend}")));
+            assert!(server.log().contains(warning) && server.log().contains("ulimit -l"), "{}", server.log());
+        }
     };
-    if version < vec![6, 14] {
-        let mut server = limited(1 << 20);
-        return assert_eq!(server.client().ask("SET k v"), Value::ok(), "{}", server.log());
+    let many = "--cores 64 --memory-budget 1GiB";
+    serves_with(with_locked_memory(8 << 20, many), "io_uring", "the cores use small rings");
+    serves_with(with_locked_memory(1 << 20, many), "epoll", "the cores use epoll");
+    if !counts_rings() {
+        return;
     }
-    let mut refused = limited(1 << 20);
+    let demanding = "--cores 24 --memory-budget 256MiB --io-backend io_uring";
+    let mut refused = with_locked_memory(1 << 20, demanding);
     assert_eq!(refused.wait().code(), Some(1), "no supervisor should try again: {}", refused.log());
     let said = refused.log();
     let needed = said.split("need ").nth(1).and_then(|rest| rest.split(':').next()?.parse().ok());
     let needed: u64 = needed.unwrap_or_else(|| panic!("{said}"));
     assert!(said.contains("ulimit -l") && !refused.dir.path().join("data/shard-000").exists(), "{said}");
-    let mut granted = limited(needed);
-    assert_eq!(granted.client().ask("SET k v"), Value::ok(), "{}", granted.log());
-    assert!(!granted.log().contains("no io_uring"), "{}", granted.log());
+    serves_with(with_locked_memory(needed, demanding), "io_uring", "the cores use small rings");
 }
 
 #[test]

@@ -273,7 +273,7 @@ fn is_new(disks: &Disks, shards: u16) -> Result<bool, Fault> {
     Ok(true)
 }
 
-fn existing_identity(path: &Path) -> Result<Identity, Fault> {
+pub(super) fn existing_identity(path: &Path) -> Result<Identity, Fault> {
     let text = fs::read_to_string(path.join("haypile.id")).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
             at(path, "opening it", &"no data directory of haypile: name the one given as --data-dir")

@@ -5,6 +5,7 @@
 
 pub mod alone;
 mod backend;
+pub(crate) mod cpu_plan;
 pub(crate) mod damaged_logs;
 mod damaged_stores;
 mod databases;
@@ -32,6 +33,7 @@ use haypile_base::util::fast_paths;
 use haypile_frontend::conn::shared::LevelHandle;
 use haypile_io::runtime::code_lock;
 use mounts::Mounts;
+pub(crate) use opening::fit_cores;
 use signal_hook::consts::SIGHUP;
 use signal_hook::flag;
 use std::ffi::OsString;
@@ -86,7 +88,8 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             None => tracing::info!("{line}"),
         }
     }
-    match backend::settle(&mut loaded.config).and_then(|()| serve(loaded, log_level)) {
+    let settled = fit_cores(&mut loaded.config).and_then(|()| backend::settle(&mut loaded.config));
+    match settled.and_then(|()| serve(loaded, log_level)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {
             tracing::error!("{text}");

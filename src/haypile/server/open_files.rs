@@ -1,9 +1,10 @@
-//! The limit of open files, and how many of them clients may take.
+//! The limit of open files, and how it is divided between clients and data files.
 //!
-//! Some are set aside for RocksDB: it keeps all of its files open, and the process must end if it cannot open another
-//! one.
+//! A quarter is set aside for files, since the process must end if it cannot open another one. A shard that has more
+//! data files than its share closes those that it has not read for longest.
 
 use haypile_base::config::Config;
+use haypile_base::limits::cores::OPEN_FILES_PER_SHARD_MIN;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Raises the limit as far as the host allows. Returns the new limit.
@@ -16,7 +17,22 @@ pub fn raise_limit() -> u64 {
 
 /// A client's file descriptor must be below this; the rest is for RocksDB's files.
 pub fn below(limit: u64) -> u64 {
-    limit - (limit / 4).min(4096)
+    limit - limit / 4
+}
+
+/// How many data files each of so many shards may keep open. Logs, compactions and backups need descriptors too.
+pub fn of_each_shard(limit: u64, shards: u16) -> usize {
+    /// With fewer, a shard of some gigabytes has to open files for its reads.
+    const FEW: usize = 128;
+    let share = ((limit - below(limit)) / 4 * 3 / u64::from(shards)) as usize;
+    if share < FEW {
+        tracing::warn!(
+            "this process may have only {limit} files open, so reads from disk are slower once a shard has {} data \
+             files: see `ulimit -n`",
+            share.max(OPEN_FILES_PER_SHARD_MIN)
+        );
+    }
+    share
 }
 
 /// Bounds `maxclients` by the limit of open files.
@@ -40,9 +56,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quarter_is_for_files_and_where_there_are_many_some_thousands() {
+    fn a_quarter_is_for_files() {
         assert_eq!((below(1024), clients_max(1024)), (768, 736));
-        assert_eq!(below(1 << 20), (1 << 20) - 4096);
+        assert_eq!((below(1 << 20), of_each_shard(1 << 20, 32)), (3 << 18, 6144));
         assert_eq!(clients_max(8), 1);
         assert_eq!(clients_max(u64::MAX), u32::MAX);
     }

@@ -1,8 +1,8 @@
 //! Opens what a node keeps on disk at its start: the data directory, its other disks, and the shards.
 
-use super::datadir::{DataDir, Wanted};
-use super::pools::compaction_threads;
-use super::{Purpose, damaged_logs, damaged_stores, placing};
+use super::cpu_plan::CpuPlan;
+use super::datadir::{DataDir, Wanted, existing_identity};
+use super::{Purpose, damaged_logs, damaged_stores, open_files, placing};
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
@@ -11,6 +11,7 @@ use haypile_base::patching;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_engine::scheduler::recovery::{self, Opening, ShardPlan};
+use haypile_io::runtime::executor;
 use haypile_io::runtime::priority::give_way;
 use haypile_storage::binlog::RealDisk;
 use haypile_storage::checkpoint;
@@ -20,6 +21,11 @@ use std::thread;
 
 /// A new node with several disks has at least so many shards for each, so that disks can be added while it runs.
 const SHARDS_PER_DISK: usize = 2;
+
+/// Fits the number of cores to the shards of the data directory, if there is one. `open_data` reports what is wrong with it.
+pub fn fit_cores(config: &mut Config) -> Result<(), String> {
+    config.fit_cores_to(existing_identity(&config.data_dir).map_or(0, |identity| identity.shards))
+}
 
 pub fn open_data(config: &Config, cores: u16) -> Result<DataDir, Fault> {
     let mut data = DataDir::open_on(&config.data_dir, wanted(config, cores), &config.data_dirs.0)?;
@@ -69,9 +75,10 @@ pub(super) fn open_shards(
     (config, purpose): (&Config, Purpose),
     data: &DataDir,
     budget: &MemoryBudget,
-    background_cpus: usize,
+    (cpus, descriptors): (&CpuPlan, u64),
 ) -> Result<(SharedMemory, Vec<ShardPlan>), Fault> {
-    let memory = shared_memory(budget.block_cache as usize, compaction_threads(background_cpus))?;
+    let memory = shared_memory(budget.block_cache as usize, cpus)?
+        .with_open_files(open_files::of_each_shard(descriptors, data.identity.shards));
     let opening = Opening {
         disk: Arc::new(RealDisk),
         ledger: budget,
@@ -95,12 +102,16 @@ pub(super) fn open_shards(
     Ok((memory, plans))
 }
 
-/// RocksDB's threads inherit the niceness of the thread that starts them.
-fn shared_memory(block_cache_bytes: usize, compaction_threads: usize) -> Result<SharedMemory, Fault> {
-    let prepare = move || {
+/// RocksDB's threads inherit the niceness and the CPUs of the thread that starts them.
+fn shared_memory(block_cache_bytes: usize, cpus: &CpuPlan) -> Result<SharedMemory, Fault> {
+    let prepare = || {
         give_way(limits::COMPACTION_NICE);
-        SharedMemory::new(block_cache_bytes, compaction_threads)
+        let memory = SharedMemory::new(block_cache_bytes, cpus.compaction_threads());
+        let memory = memory.map_err(|error| error.to_string())?;
+        executor::release_thread()
+            .and_then(|()| memory.with_threads_for_backlog(cpus.compaction_threads_max()))
+            .map_err(|error| error.to_string())
     };
-    let prepared = thread::spawn(prepare).join().map_err(|_| Fault::new("preparing RocksDB", "panicked"))?;
-    prepared.map_err(|error| Fault::new("preparing RocksDB", error))
+    let prepared = thread::scope(|scope| scope.spawn(prepare).join());
+    prepared.unwrap_or_else(|_| Err("panicked".into())).map_err(|why| Fault::new("preparing RocksDB", why))
 }

@@ -3,8 +3,10 @@
 //! Must not know which jobs they run.
 
 use super::backend;
+use super::cpu_plan::CpuPlan;
 use haypile_base::config::{Config, DirectReads, memory_bytes};
 use haypile_base::error::Fault;
+use haypile_base::limits::cores::SYNC_THREADS_MAX;
 use haypile_base::limits::{self, BACKGROUND_JOBS_PER_CORE_MAX};
 use haypile_base::util::fast_paths::FastPath;
 use haypile_engine::scheduler::jobs::{Background, CorePools, JobResult};
@@ -22,24 +24,23 @@ pub struct Pools {
 }
 
 impl Pools {
-    /// `cpus` are the CPUs for background work, and `allowed` all that the process may use.
-    pub fn start(config: &Config, cores: u16, cpus: &[usize], allowed: &[usize]) -> Result<Pools, Fault> {
+    pub fn start(config: &Config, shards: u16, cpus: &CpuPlan) -> Result<Pools, Fault> {
         let failed = |error| Fault::new("starting the blocking pool", error);
-        let cores = usize::from(cores);
+        let cores = cpus.cores.len();
         let queue = cores * limits::COLD_IN_FLIGHT_PER_CORE_MAX;
         // One thread stays free for short jobs, however many long ones come.
         let threads = usize::from(config.cold_threads).max(2);
-        let beside = || Some(cpus.to_vec());
+        let beside = || Some(cpus.background.clone());
         let jobs = cores * BACKGROUND_JOBS_PER_CORE_MAX;
         let background = |kind| {
             let (name, threads, cpus, nice) = match kind {
-                // One thread, since all logs are on one device. While a sync runs, records accumulate for the next one.
-                Background::Sync => ("flush", 1, beside(), 0),
+                // A thread for each log, or a write would wait for the syncs of all other shards.
+                Background::Sync => ("flush", SYNC_THREADS_MAX.min(shards.into()), beside(), 0),
                 // These threads may run on any CPU, because there may be many of them and few CPUs beside those of the
                 // cores. There is one more than there are cores, since they often wait for the disk.
-                Background::Seal => ("seal", cores + 1, Some(allowed.to_vec()), limits::FLUSH_NICE),
+                Background::Seal => ("seal", cores + 1, Some(cpus.allowed.clone()), limits::FLUSH_NICE),
                 Background::Files => ("files", cores, beside(), 0),
-                Background::Compaction => ("compact", compaction_threads(cpus.len()), beside(), 0),
+                Background::Compaction => ("compact", cpus.compaction_threads(), beside(), 0),
                 Background::Transactions if config.cluster.is_empty() => ("transactions", 1, beside(), 0),
                 Background::Transactions => ("transactions", limits::distributed::THREADS, beside(), 0),
             };
@@ -88,8 +89,4 @@ fn bypass(config: &Config) -> Bypass {
         DirectReads::Yes => Bypass::Always,
         DirectReads::No => Bypass::Never,
     }
-}
-
-pub fn compaction_threads(background_cpus: usize) -> usize {
-    background_cpus.clamp(1, 4)
 }

@@ -3,6 +3,8 @@
 //!
 //! Must not know a command: nothing of this file runs while clients are served.
 
+use super::backend::Rings;
+use super::cpu_plan::CpuPlan;
 use super::datadir::DataDir;
 use super::opening::{open_data, open_shards};
 use super::pools::Pools;
@@ -75,6 +77,7 @@ struct CorePlan {
     node: NodeShared,
     published: Arc<Published>,
     budget: MemoryBudget,
+    ring: RingLimits,
     listeners: Listeners<OwnedFd>,
     shards: Vec<ShardPlan>,
     stable_lsns: Arc<StableLsns>,
@@ -105,6 +108,8 @@ struct Common {
     config_file: Option<PathBuf>,
     data: DataDir,
     cores: u16,
+    cpus: CpuPlan,
+    rings: Rings,
     budget: MemoryBudget,
     map: SlotMap,
     shared: Arc<Shared>,
@@ -134,10 +139,8 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
     let open_files = open_files::raise_limit();
     let mut config = loaded.config;
     open_files::bound_clients(&mut config, open_files);
-    let allowed =
-        executor::cpus().map_err(|error| Fault::new("reading the CPUs this process may use", error))?;
-    let cpus = core_cpus(&config, &allowed)?;
-    let cores = cpus.len() as u16;
+    let cpus = CpuPlan::of(&config).map_err(|why| Fault::new("placing cores", why))?;
+    let cores = config.cores;
     users::load(&config)?;
     let data = open_data(&config, cores)?;
     disk_bound::check(&mut config, data.identity.shards)?;
@@ -147,11 +150,12 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
     reserve::prepare(&data.disks);
     let budget = MemoryBudget::from_budget(config.memory_budget, cores, shard_count)
         .map_err(|why| Fault::new("dividing the memory budget", why))?;
-    let background = background_cpus(&allowed, &cpus)?;
+    tracing::info!("{cpus}");
+    confine_thread(&cpus.background)?;
     reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
     let listeners = listen::on_all(&config, cores)?;
     let admin = start_admin_port(&config)?;
-    let (memory, plans) = open_shards((&config, purpose), &data, &budget, background.len())?;
+    let (memory, plans) = open_shards((&config, purpose), &data, &budget, (&cpus, open_files))?;
     let cluster = cluster(&config, &data)?;
     let own = cluster.as_ref().map(|(_, address)| address);
     let published = Arc::new(Published::with_disks(shard_count, data.disks.clone()));
@@ -159,6 +163,7 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
         map: slot_map(&data, cores).assign(assignment(&config, &data, own)?).reached_at(own.cloned()),
         shared: Arc::new(Shared::new(cores, open_files::below(open_files), log_level, cluster.is_some())),
         node: node_shared((&config, purpose), cores, &published, &data)?,
+        rings: backend::rings(&config, &budget, open_files),
         published,
         stable_lsns: Arc::new(StableLsns::new(shard_count)),
         overview: Arc::default(),
@@ -168,10 +173,10 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
         data,
         cores,
         budget,
+        cpus,
     };
-    let config = &common.config;
-    let mut pools = Pools::start(config, cores, &background, &allowed)?;
-    let started = start_cores(&common, plans, listeners, &cpus)?;
+    let mut pools = Pools::start(&common.config, shard_count, &common.cpus)?;
+    let started = start_cores(&common, plans, listeners)?;
     let bells = await_cores(&common, &started.ready)?;
     // If an error dropped them, the waiting cores would end the process before its cause is logged.
     let waiting_cores = ManuallyDrop::new(started.wirings);
@@ -250,13 +255,9 @@ fn assignment(
     }))
 }
 
-/// The CPUs for the threads of RocksDB and of the pools, except those that flush memtables. They exclude the cores'
-/// CPUs if there are others. Threads that are started from here on inherit them.
-fn background_cpus(allowed: &[usize], cpus: &[Option<usize>]) -> Result<Vec<usize>, Fault> {
-    let rest: Vec<usize> = allowed.iter().copied().filter(|cpu| !cpus.contains(&Some(*cpu))).collect();
-    let background = if rest.is_empty() { allowed.to_vec() } else { rest };
-    executor::confine_thread(&background).map_err(|error| Fault::new("placing background threads", error))?;
-    Ok(background)
+/// Threads that are started from here on inherit these CPUs.
+fn confine_thread(cpus: &[usize]) -> Result<(), Fault> {
+    executor::confine_thread(cpus).map_err(|error| Fault::new("placing background threads", error))
 }
 
 fn log_ready(common: &Common) {
@@ -355,8 +356,8 @@ fn start_cores(
     common: &Common,
     plans: Vec<ShardPlan>,
     listeners: Vec<Listeners<OwnedFd>>,
-    cpus: &[Option<usize>],
 ) -> Result<StartedCores, Fault> {
+    let cpus = &common.cpus.cores;
     let mut by_core: Vec<Vec<ShardPlan>> = cpus.iter().map(|_| Vec::new()).collect();
     for plan in plans {
         by_core[usize::from(common.map.owner(plan.shard).0)].push(plan);
@@ -383,6 +384,7 @@ fn start_cores(
             node: common.node.clone(),
             published: common.published.clone(),
             budget: common.budget.clone(),
+            ring: common.rings.limits,
             listeners,
             shards,
             stable_lsns: common.stable_lsns.clone(),
@@ -399,8 +401,7 @@ fn start_cores(
             }
             Ok((core, links)) => core.run(links).unwrap_or_else(|fault| end_at_once(&fault, &failed)),
         };
-        let on = backend::chosen(&common.config);
-        let thread = executor::spawn_core(on, &format!("core-{core}"), cpus[core], run);
+        let thread = executor::spawn_core(common.rings.thread, &format!("core-{core}"), cpus[core], run);
         threads.push(thread.map_err(|error| Fault::new("starting a core", error))?);
     }
     Ok(StartedCores { threads, ready: all_ready, wirings })
@@ -442,7 +443,9 @@ fn start_replicator(
         archive,
         shared: common.shared.clone(),
     };
-    replicator.start()
+    confine_thread(&common.cpus.of_replication())?;
+    let started = replicator.start()?;
+    confine_thread(&common.cpus.background).map(|()| started)
 }
 
 fn start_cluster_backups(common: &Common) -> Result<(), Fault> {
@@ -551,7 +554,7 @@ fn wire_cores(mut bells: Vec<Doorbell>, pools: &mut Pools) -> Result<Wired, Faul
         || Sleeper::new().map_err(|error| Fault::new("starting the threads beside the cores", error));
     let (admin, replication) = (sleeper()?, sleeper()?);
     bells.extend([admin.doorbell(), replication.doorbell()]);
-    let mut mesh = Mesh::new(bells.len(), Knob::LaneCapacity.lower(limits::LANE_CAPACITY));
+    let mut mesh = Mesh::new(bells.len(), Knob::LaneCapacity.lower(limits::cores::lane_capacity(cores)));
     let replication_lane =
         ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: replication };
     let admin_lane = ServiceLane { lanes: mesh.pop().expect("one for each bell"), sleeper: admin };
@@ -594,9 +597,8 @@ fn start_admin_port(config: &Config) -> Result<Option<Sender<Attached>>, Fault> 
 fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     let mut clock = Clock::system();
     let ring_failed = |error| Fault::new("making the socket ring", error);
-    let limits = RingLimits::of(&plan.budget);
     let on = backend::chosen(&plan.config);
-    let mut ring = executor::once_freed(|| SocketRing::new(on, limits)).map_err(ring_failed)?;
+    let mut ring = executor::once_freed(|| SocketRing::new(on, plan.ring)).map_err(ring_failed)?;
     let setting = CoreSettings {
         notify: plan.config.notify_keyspace_events.noted(),
         core: plan.place.core,
@@ -630,21 +632,6 @@ fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     let core = Core::new(owner, node, plan.shared);
     let links = Links { lanes: wiring.lanes, doorbells: wiring.doorbells };
     Ok((Serving::new(ring, listeners, core), links))
-}
-
-/// The CPU that each core is pinned to; None: it is not pinned.
-fn core_cpus(config: &Config, allowed: &[usize]) -> Result<Vec<Option<usize>>, Fault> {
-    let chosen: Vec<usize> = config.pin_cpus.0.iter().map(|cpu| usize::from(*cpu)).collect();
-    let pinned = if chosen.is_empty() { allowed.to_vec() } else { chosen };
-    if let Some(cpu) = pinned.iter().find(|cpu| !allowed.contains(cpu)) {
-        return Err(Fault::new(
-            "placing cores",
-            format!("CPU {cpu} of pin_cpus is not one this process may use"),
-        ));
-    }
-    let cores = usize::from(config.cores);
-    // With more cores than CPUs none is pinned: only tests do that.
-    Ok((0..cores).map(|core| if cores <= pinned.len() { Some(pinned[core]) } else { None }).collect())
 }
 
 /// The cores' own ports, with the ids under which CLUSTER commands show them as nodes.

@@ -148,9 +148,15 @@ pub fn locked_bytes(cores: u16, ring: &RingLimits) -> u64 {
     const GLOMMIO_RINGS: u64 = 3;
     let depth = RING_DEPTH as u32;
     let glommio = GLOMMIO_RINGS * (queue_bytes(depth, 2 * depth) + IO_MEMORY_BYTES as u64);
+    (u64::from(cores) * glommio + locked_bytes_without_glommio(cores, ring)).max(MEMLOCK_NEEDED_BYTES)
+}
+
+/// Internal: the same for cores whose threads are spawned as with epoll.
+#[doc(hidden)]
+pub fn locked_bytes_without_glommio(cores: u16, ring: &RingLimits) -> u64 {
     let probe = queue_bytes(PROBE_ENTRIES, 4 * PROBE_ENTRIES);
     let disk = queue_bytes(disk_ring::ENTRIES, disk_ring::COMPLETIONS);
-    (u64::from(cores) * (glommio + ring.locked_bytes() + disk) + probe).max(MEMLOCK_NEEDED_BYTES)
+    u64::from(cores) * (ring.locked_bytes() + disk) + probe
 }
 
 /// Checks that this process may lock so much memory, after raising its limit as far as the host allows.
@@ -239,6 +245,18 @@ pub fn release_thread() -> io::Result<()> {
 }
 
 static UNCONFINED: OnceLock<Vec<usize>> = OnceLock::new();
+
+/// Internal: the NUMA node of a CPU, and the first CPU of its physical core. A kernel that does not say has one node and no
+/// SMT.
+#[doc(hidden)]
+pub fn place_of(cpu: usize) -> (usize, usize) {
+    let dir = format!("/sys/devices/system/cpu/cpu{cpu}");
+    let mut entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+    let node = entries.find_map(|entry| entry.file_name().to_str()?.strip_prefix("node")?.parse().ok());
+    let siblings = read(&format!("{dir}/topology/thread_siblings_list")).ok();
+    let first = siblings.and_then(|list| parse_cpu_list(list.trim())?.first().copied());
+    (node.unwrap_or(0), first.unwrap_or(cpu))
+}
 
 /// Parses the kernel's list format, such as `0-3,8,10-11`.
 fn parse_cpu_list(list: &str) -> Option<Vec<usize>> {

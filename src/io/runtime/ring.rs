@@ -16,6 +16,7 @@
 
 mod buffers;
 mod kernel;
+mod limits;
 mod op;
 mod options;
 mod socket;
@@ -24,11 +25,11 @@ mod tests;
 
 pub use buffers::RecvBuf;
 pub use kernel::Backend;
+pub use limits::RingLimits;
 pub use options::SendQueue;
 
 use super::doorbell::Doorbell;
 use buffers::RecvBuffers;
-use haypile_base::limits::MemoryBudget;
 use haypile_base::limits::pacing::SMALL_REQUEST_BYTES;
 use kernel::{Completion, Kernel, Pace};
 use op::Op;
@@ -42,34 +43,6 @@ use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 pub(super) use kernel::queue_bytes;
-
-/// Sizes of a ring.
-#[derive(Clone, Copy, Debug)]
-pub struct RingLimits {
-    /// Length of the submission queue; the completion queue is four times as long. Further operations wait,
-    /// but none is lost.
-    pub entries: u32,
-    /// Number of receive buffers, a power of two up to 32768. While all are in use, sockets take turns.
-    pub recv_buffers: u16,
-    pub recv_buffer_bytes: u32,
-    /// Time between ticks while the ring is busy.
-    pub tick_ms: u32,
-    /// Time between ticks while it is idle, and so the longest sleep.
-    pub idle_tick_ms: u32,
-}
-
-impl RingLimits {
-    /// The ring of each core.
-    pub fn of(budget: &MemoryBudget) -> RingLimits {
-        let (recv_buffers, recv_buffer_bytes) = budget.receive_buffers_per_core();
-        RingLimits { entries: 1024, recv_buffers, recv_buffer_bytes, tick_ms: 5, idle_tick_ms: 100 }
-    }
-
-    /// What Linux counts as locked memory: the queues, and the list of receive buffers, but not the buffers.
-    pub(super) fn locked_bytes(&self) -> u64 {
-        kernel::ring_bytes(self.entries) + buffers::list_bytes(self.recv_buffers)
-    }
-}
 
 /// Identifies a socket of one ring while it is open there. Never reused, so a stale id is simply unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

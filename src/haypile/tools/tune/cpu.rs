@@ -1,11 +1,21 @@
 //! CPUs: number, load, frequency, hardware checksums, stolen time.
 
 use super::{Finding, State, read};
+use crate::server::cpu_plan::CpuPlan;
+use haypile_base::config::Config;
 use haypile_io::runtime::executor;
 use std::fs;
 
-pub fn inspect() -> Vec<Finding> {
-    vec![free_cpus(), governor(), checksums(), steal()]
+pub fn inspect(config: &Result<Config, String>) -> Vec<Finding> {
+    vec![free_cpus(), plan(config), governor(), checksums(), steal()]
+}
+
+fn plan(config: &Result<Config, String>) -> Finding {
+    let finding = Finding::new("use of the CPUs", "known", "the server divides them at its start");
+    match config.as_ref().map_err(String::clone).and_then(CpuPlan::of) {
+        Ok(plan) => finding.is(true, State::Worse, plan.to_string()),
+        Err(why) => finding.unknown(why),
+    }
 }
 
 fn free_cpus() -> Finding {

@@ -8,8 +8,13 @@ use haypile_base::limits::{MEMORY_BUDGET_MIN_BYTES, MemoryBudget};
 use haypile_io::runtime::executor::{self, HostProblem};
 use haypile_io::runtime::ring::RingLimits;
 
-pub fn inspect() -> Vec<Finding> {
-    vec![open_files(), locked_memory(), cpu_quota(), memory_max()]
+pub fn inspect(config: &Result<Config, String>) -> Vec<Finding> {
+    vec![
+        open_files(),
+        locked_memory(config.as_ref().map_or(1, |config| config.cores)),
+        cpu_quota(),
+        memory_max(),
+    ]
 }
 
 fn of_process(name: &str) -> Option<String> {
@@ -27,7 +32,7 @@ fn open_files() -> Finding {
     let finding = Finding::new(
         "open files (ulimit -n)",
         "at least 65536",
-        "each connection takes one (maxclients, 10000 by default), and so does each file of RocksDB, all kept open",
+        "each connection takes one (maxclients, 10000 by default), and a quarter is for the data files; reads open the others anew",
     )
     .command("ulimit -n 65536   # in a systemd unit: LimitNOFILE=1048576");
     match of_process("Max open files") {
@@ -40,15 +45,14 @@ fn open_files() -> Finding {
     }
 }
 
-fn locked_memory() -> Finding {
-    let cores = executor::cpus().map_or(1, |cpus| cpus.len() as u16);
+fn locked_memory(cores: u16) -> Finding {
     let budget = MemoryBudget::from_budget((memory_bytes() / 4).max(MEMORY_BUDGET_MIN_BYTES), cores, cores);
     let needed =
         executor::locked_bytes(cores, &RingLimits::of(&budget.expect("it is no less than the least")));
     let finding = Finding::new(
         "locked memory (ulimit -l)",
         "what the rings of all cores need",
-        "from Linux 6.14 on they are locked memory, and with less the server does not start, except as root; \
+        "from Linux 6.14 on they are locked memory, and with less the server uses small rings or epoll, except as root; \
          with 64 MiB the program's code is kept in memory, too",
     )
     .command(format!("ulimit -l {}   # in a systemd unit: LimitMEMLOCK=infinity", needed.div_ceil(1024)));
@@ -58,7 +62,7 @@ fn locked_memory() -> Finding {
     match of_process("Max locked memory") {
         Some(bytes) => {
             let found = format!("{bytes} bytes; {cores} cores need {needed}");
-            finding.is(at_least(&bytes, needed), State::Wrong, found)
+            finding.is(at_least(&bytes, needed), State::Worse, found)
         }
         None => finding.unknown("/proc/self/limits does not say"),
     }

@@ -9,8 +9,9 @@ mod kernel;
 mod limit;
 
 use crate::failure::failed;
+use crate::server::fit_cores;
 use clap::Parser;
-use haypile_base::config::DataDirs;
+use haypile_base::config::{Config, DataDirs};
 use haypile_storage::disks;
 use std::ffi::OsString;
 use std::fs;
@@ -114,11 +115,19 @@ fn check_all(out: &mut dyn Write, Options { data_dir, data_dirs, apply }: Option
 }
 
 fn inspect(data_dir: &Path) -> Vec<Finding> {
+    let config = default_config(data_dir);
     let mut findings = kernel::inspect();
-    findings.extend(limit::inspect());
-    findings.extend(cpu::inspect());
+    findings.extend(limit::inspect(&config));
+    findings.extend(cpu::inspect(&config));
     findings.extend(device::inspect(data_dir));
     findings
+}
+
+/// What `haypile server` would run with if it were given only the data directory.
+fn default_config(data_dir: &Path) -> Result<Config, String> {
+    let loaded = Config::load(["--data-dir".into(), data_dir.into()].into_iter());
+    let mut config = loaded.map_err(|error| error.to_string())?.config;
+    fit_cores(&mut config).map(|()| config)
 }
 
 /// Prints the findings and applies changes. Returns whether everything is good in the end.
