@@ -30,7 +30,10 @@ impl Patches {
     /// This waits for the shards, so whatever allows the write must be checked afterwards.
     pub async fn find(latches: &Latches, effects: &[Effect]) -> Patches {
         let (mut found, map) = (Patches::default(), scope::map());
-        if !patching::is_on_over_nodes() || is_large(effects) || !latches.cover(effects) {
+        if !patching::is_on_over_nodes() || is_large(effects) || !effects.iter().any(may_get_patch) {
+            return found;
+        }
+        if !latches.cover(effects) {
             return found;
         }
         let shard_of = |effect: &Effect| map.shard_of(effect.slot);
