@@ -8,11 +8,13 @@
 //! are next to the counts in `tuning/branches`, and those without are in instructions.txt. `UPDATE_EXPECT=1` rewrites
 //! the file that applies; for the second, move the counts away and rebuild first.
 
+use haypile_tests::filling::fill;
 use haypile_tests::harness::{Client, Options, Server, Value, haypile_binary};
 use haypile_tests::{args, repository};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// Where counting begins, and ends when it returns.
 const HANDLES_INPUT: &str = "*core::Core*::received*";
@@ -52,11 +54,15 @@ fn run(client: &mut Client, commands: Commands) {
     }
 }
 
+fn control(server: &Server, option: &str) {
+    let pid = server.pid().to_string();
+    let asked = Command::new("callgrind_control").args([option, &pid]).output().expect("it is installed");
+    assert!(asked.status.success(), "{asked:?}");
+}
+
 /// The instructions counted since the last call.
 fn counted(server: &Server, out: &Path) -> u64 {
-    let pid = server.pid().to_string();
-    let asked = Command::new("callgrind_control").args(["--dump", &pid]).output().expect("it is installed");
-    assert!(asked.status.success(), "{asked:?}");
+    control(server, "--dump");
     let dumps =
         fs::read_dir(out).expect("valgrind writes there").map(|dump| dump.expect("it is there").path());
     let mut total = 0;
@@ -132,6 +138,71 @@ fn commands_cost_no_more_instructions_than_before() {
             *cost as f64 <= known as f64 * most,
             "{name} has cost {known} instructions. Changed functions have no branch counts until .ci/counts runs. Now:\n{now}"
         );
+    }
+}
+
+/// What one connection sends at once, as a number of commands and the command for some keys.
+type Request = (u64, fn(&mut dyn FnMut() -> String) -> Vec<Vec<u8>>);
+
+/// With the most that each may cost on 32 cores, in times of its cost on one: a fifth more than in docs/benchmarks.md.
+const ON_MANY_CORES: [(&str, Request, f64); 4] = [
+    ("GET", (16, |key| args!["GET", key()]), 1.9),
+    ("SET", (16, |key| args!["SET", key(), [b'v'; 200]]), 1.8),
+    ("MGET", (1, |key| [args!["MGET"], (0..20).map(|_| key().into_bytes()).collect()].concat()), 6.4),
+    (
+        "MSET",
+        (1, |key| [args!["MSET"], (0..10).flat_map(|_| args![key(), [b'v'; 200]]).collect()].concat()),
+        7.7,
+    ),
+];
+
+/// All that the process runs for one command of each kind. Each core has eight connections, whose requests arrive together.
+fn costs_on(cores: u16) -> [u64; 4] {
+    const KEYS: usize = 20_000;
+    const REQUESTS: usize = 1024;
+    let out = tempfile::tempdir().expect("a directory");
+    // Under valgrind time passes a hundred times faster for the server. Neither that nor the slow log is to be counted.
+    let options = Options { cores, ..Options::shards(cores).memory_budget("8GiB").measured() };
+    let mut options = options.without("time-slices").without("frequent-ticks");
+    let file = format!("--callgrind-out-file={}/counts", out.path().display());
+    options.under.extend(["valgrind", "--tool=callgrind", "--instr-atstart=no", &file].map(str::to_owned));
+    let server =
+        Server::start(options.with(&["--io-backend", "epoll", "--slowlog-log-slower-than", "100000000"]));
+    fill(&mut server.client(), "key:000000", 0..KEYS, 200, &[]);
+    let (mut clients, mut random) =
+        (Vec::from_iter((0..8 * cores).map(|_| server.client())), fastrand::Rng::with_seed(1));
+    let mut key = || format!("key:000000{}", random.usize(..KEYS));
+    let mut round = |(count, command): Request| {
+        server.signal("STOP");
+        for client in &mut clients {
+            let commands: Vec<_> = (0..count).map(|_| command(&mut key)).collect();
+            client.set_timeout(Duration::from_secs(120));
+            client.send_all(commands.iter().map(Vec::as_slice)).expect("the server is there");
+        }
+        server.signal("CONT");
+        for client in &mut clients {
+            (0..count).for_each(|_| assert_eq!(client.read().expect("the server is there").error_text(), ""));
+        }
+    };
+    ON_MANY_CORES.iter().for_each(|(_, request, _)| round(*request));
+    control(&server, "--instr=on");
+    ON_MANY_CORES.map(|(_, request, _)| {
+        round(request);
+        counted(&server, out.path());
+        (0..REQUESTS / usize::from(8 * cores)).for_each(|_| round(request));
+        counted(&server, out.path()) / (REQUESTS as u64 * request.0)
+    })
+}
+
+#[test]
+fn commands_cost_little_more_on_many_cores() {
+    if haypile_binary().parent().is_some_and(|dir| dir.ends_with("debug")) {
+        return haypile_tests::left_out("the known costs are those of the release build: RELEASE=1");
+    }
+    let [one, many] = [1, 32].map(costs_on);
+    println!("GET, SET, MGET and MSET: {one:?} instructions on one core, {many:?} on 32");
+    for (at, (name, _, most)) in ON_MANY_CORES.into_iter().enumerate() {
+        assert!(many[at] as f64 <= one[at] as f64 * most, "{name}: {} instead of {}", many[at], one[at]);
     }
 }
 

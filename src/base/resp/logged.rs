@@ -35,25 +35,40 @@ pub struct LoggedArgs {
 impl LoggedArgs {
     /// The arguments of a command with `count` of them, the name included.
     pub fn of<'a>(count: usize, word: impl Fn(usize) -> &'a [u8]) -> LoggedArgs {
-        let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
-        let mut words = LoggedArgs { request_bytes: request_bytes(count, &word), ..LoggedArgs::default() };
-        for at in 0..kept {
-            let word = word(at);
-            let cut = word.len().min(WORD_MAX_BYTES);
-            words.bytes.extend_from_slice(&word[..cut]);
-            if cut < word.len() {
-                let more = format!("... ({} more bytes)", word.len() - cut);
-                words.bytes.extend_from_slice(more.as_bytes());
-            }
-            words.end();
-        }
-        if kept < count {
-            words.bytes.extend_from_slice(format!("... ({} more arguments)", count - kept).as_bytes());
-            words.end();
-        }
+        let mut words = LoggedArgs::default();
+        words.set(count, word);
         words
     }
 
+    /// Internal: like `of`, in the memory of an earlier command.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set<'a>(&mut self, count: usize, word: impl Fn(usize) -> &'a [u8]) {
+        let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
+        self.bytes.clear();
+        self.ends.clear();
+        self.request_bytes = request_bytes(count, &word);
+        for at in 0..kept {
+            let word = word(at);
+            self.bytes.extend_from_slice(&word[..word.len().min(WORD_MAX_BYTES)]);
+            if word.len() > WORD_MAX_BYTES {
+                self.note_more(word.len() - WORD_MAX_BYTES, " more bytes)");
+            }
+            self.end();
+        }
+        if kept < count {
+            self.note_more(count - kept, " more arguments)");
+            self.end();
+        }
+    }
+
+    fn note_more(&mut self, count: usize, what: &str) {
+        for part in ["... (", itoa::Buffer::new().format(count), what] {
+            self.bytes.extend_from_slice(part.as_bytes());
+        }
+    }
+
+    #[inline]
     fn end(&mut self) {
         self.ends.push(self.bytes.len() as u32);
     }

@@ -8,7 +8,7 @@ use super::expiry_held::ExpiryHeld;
 use super::incomplete::Incomplete;
 use super::jobs::{Background, CorePools, JobResult, Jobs};
 use super::keyspace_events::{self, Notice};
-use super::messages::{CoreResponse, Message, Requester};
+use super::messages::{Answer, CoreResponse, Message, Requester};
 use super::published::Published;
 use super::recorders::Recorders;
 use crate::routing::topology::SlotMap;
@@ -295,8 +295,23 @@ impl Context {
         keyspace_events::take_events(noted, (shard, lsn), self.setting.notify, &mut self.notices)
     }
 
+    #[inline]
     pub fn send(&mut self, to: CoreId, message: Message) {
         self.outgoing.push((to, message));
+    }
+
+    /// Answers that follow each other to one core share a message.
+    #[inline]
+    pub(super) fn send_answer(&mut self, to: CoreId, answer: Answer) {
+        const ANSWERS: usize = 8;
+        if let Some((last, Message::Answers(answers))) = self.outgoing.last_mut()
+            && *last == to
+        {
+            return answers.push(answer);
+        }
+        let mut answers = Vec::with_capacity(ANSWERS);
+        answers.push(answer);
+        self.send(to, Message::Answers(answers));
     }
 
     /// Answers a `CoreRequest`.

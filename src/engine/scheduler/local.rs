@@ -88,8 +88,10 @@ impl LocalShard {
         self.held.send_when_acknowledgeable(&self.shard, message, lsn, context);
     }
 
+    #[inline]
     pub(super) fn send_after(&mut self, message: (CoreId, Message), wait: LogWait, context: &mut Context) {
         match wait {
+            _ if wait.lsn() == Lsn::ZERO => context.outgoing.push(message),
             LogWait::Acknowledgeable(lsn) => self.send_when_acknowledgeable(message, lsn, context),
             LogWait::Replicable(lsn) => self.send_when_replicable(message, lsn, context),
         }
@@ -196,6 +198,12 @@ impl LocalShards {
 
     pub fn count(&self) -> usize {
         self.shards.len()
+    }
+
+    /// Whether these are at least such a part of the node's shards.
+    #[inline]
+    pub(super) fn has_one_shard_in(&self, parts: usize) -> bool {
+        self.shards.len() * parts >= self.indexes_by_shard.len()
     }
 
     pub fn indexes(&self) -> impl Iterator<Item = LocalIndex> + use<> {

@@ -46,6 +46,7 @@ struct Acquiring {
 
 impl MultiShardSteps {
     /// Takes a step of a multi-shard transaction. Returns the commands that may retry now.
+    #[inline]
     pub fn take(&mut self, step: Step, local: &mut LocalShards, context: &mut Context) -> Vec<LatchHolder> {
         match step {
             Step::Acquire { gather: txn_id, shard, names, exclusive, fetch, wait, yields } => {
@@ -53,8 +54,8 @@ impl MultiShardSteps {
                 if knobs::are_on() {
                     self.check_order(txn_id, shard, wait, local);
                 }
-                self.acquiring.insert((txn_id, shard), Acquiring { names, exclusive, fetch, wait, yields });
-                return self.acquire(txn_id, local.of_mut(shard), context);
+                let acquiring = Acquiring { names, exclusive, fetch, wait, yields };
+                return self.request(txn_id, acquiring, local.of_mut(shard), context);
             }
             Step::Commit { shard, .. }
             | Step::CommitLarge { shard, .. }
@@ -117,54 +118,77 @@ impl MultiShardSteps {
             let failed = StepDone::Failed { gather: txn_id, shard, reply: error.clone().into() };
             context.send(txn_id.core, Message::StepDone(failed));
         } else if latch(txn_id, request, true, local, context) {
-            self.fetch(txn_id, None, local, context);
+            let acquiring = self.resume(txn_id, shard);
+            self.fetch(txn_id, acquiring, None, local, context);
         }
     }
 
-    /// Requests a transaction's latches: when its step arrives, and again after it has waited for a ready key. Returns
-    /// the same as `take`.
+    /// A transaction is in `acquiring` only while it waits, which most never do.
+    fn resume(&mut self, txn_id: MultiShardId, shard: ShardId) -> Acquiring {
+        self.acquiring.remove(&(txn_id, shard)).expect("it has waited")
+    }
+
+    /// Requests a transaction's latches again after it has waited for a ready key. Returns the same as `take`.
     pub fn acquire(
         &mut self,
         txn_id: MultiShardId,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Vec<LatchHolder> {
-        let Acquiring { ref names, exclusive, wait, .. } = self.acquiring[&(txn_id, local.shard.id)];
+        let acquiring = self.resume(txn_id, local.shard.id);
+        self.request(txn_id, acquiring, local, context)
+    }
+
+    fn request(
+        &mut self,
+        txn_id: MultiShardId,
+        acquiring: Acquiring,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) -> Vec<LatchHolder> {
+        let Acquiring { ref names, exclusive, wait, .. } = acquiring;
         let request = LatchRequest { owner: LatchHolder::Gather(txn_id), names: names.clone(), exclusive };
         if latch(txn_id, request, wait, local, context) {
-            return self.granted(txn_id, local, context);
+            return self.latched(txn_id, acquiring, local, context);
         }
-        if !wait {
-            self.refuse(txn_id, local.shard.id, context);
+        match wait {
+            true => drop(self.acquiring.insert((txn_id, local.shard.id), acquiring)),
+            false => refuse(txn_id, local.shard.id, context),
         }
         Vec::new()
     }
 
-    fn refuse(&mut self, txn_id: MultiShardId, shard: ShardId, context: &mut Context) {
-        self.acquiring.remove(&(txn_id, shard));
-        context.send(txn_id.core, Message::StepDone(StepDone::Busy { gather: txn_id, shard }));
-    }
-
-    /// Called when a transaction has its latches on a shard. It gives them back if blocked clients come first. Returns
-    /// the same as `take`.
+    /// Called when a transaction that has waited has its latches on a shard. Returns the same as `take`.
     pub fn granted(
         &mut self,
         txn_id: MultiShardId,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Vec<LatchHolder> {
-        let acquiring = self.acquiring.get_mut(&(txn_id, local.shard.id)).expect("it has asked for them");
+        let acquiring = self.resume(txn_id, local.shard.id);
+        self.latched(txn_id, acquiring, local, context)
+    }
+
+    /// The transaction gives its latches back if blocked clients come first.
+    fn latched(
+        &mut self,
+        txn_id: MultiShardId,
+        mut acquiring: Acquiring,
+        local: &mut LocalShard,
+        context: &mut Context,
+    ) -> Vec<LatchHolder> {
         let waiters = &mut local.shard.data.waiters;
         let obstacle = waiters.obstacle(&acquiring.names, Some(txn_id.client()));
         let Some(obstacle) = obstacle.filter(|_| acquiring.yields > 0) else {
-            self.fetch(txn_id, None, local, context);
+            self.fetch(txn_id, acquiring, None, local, context);
             return Vec::new();
         };
         if acquiring.wait {
             acquiring.yields -= u8::from(matches!(obstacle, Obstacle::Ready(_)));
             waiters.ready.wait(LatchHolder::Gather(txn_id), obstacle);
+            self.acquiring.insert((txn_id, local.shard.id), acquiring);
         } else {
-            self.refuse(txn_id, local.shard.id, context);
+            refuse(txn_id, local.shard.id, context);
         }
         local.shard.latches.release(&LatchHolder::Gather(txn_id))
     }
@@ -178,7 +202,10 @@ impl MultiShardSteps {
         context: &mut Context,
     ) {
         match result {
-            Ok(brought) => self.fetch(txn_id, Some(&brought), local, context),
+            Ok(brought) => {
+                let acquiring = self.resume(txn_id, local.shard.id);
+                self.fetch(txn_id, acquiring, Some(&brought), local, context);
+            }
             Err(error) => self.fetched(txn_id, Err(error), local, context),
         }
     }
@@ -187,14 +214,14 @@ impl MultiShardSteps {
     fn fetch(
         &mut self,
         txn_id: MultiShardId,
+        acquiring: Acquiring,
         brought: Option<&Brought>,
         local: &mut LocalShard,
         context: &mut Context,
     ) {
         let shard = local.shard.id;
-        let Acquiring { ref names, fetch, .. } = self.acquiring[&(txn_id, shard)];
+        let Acquiring { ref names, fetch, .. } = acquiring;
         if txn_id.conn != 0 && fetch != Fetch::Nothing && context.is_incomplete(|| names.clone()) {
-            self.acquiring.remove(&(txn_id, shard));
             let failed = StepDone::Failed { gather: txn_id, shard, reply: ClientError::INCOMPLETE.into() };
             return context.send(txn_id.core, Message::StepDone(failed));
         }
@@ -210,10 +237,11 @@ impl MultiShardSteps {
                 _ => Vec::new(),
             };
             let fetched = Fetched { rows, ..lent(names, local, context) };
-            return self.fetched(txn_id, Ok(fetched), local, context);
+            return answer(txn_id, Some(acquiring), Ok(fetched), local, context);
         }
         if fetch == Fetch::Decisions {
             let ((slots, reader), map) = (reader_for(names, local, context), context.map.clone());
+            self.acquiring.insert((txn_id, shard), acquiring);
             return context.scan_on_pool(move || {
                 let is_here = |_, slot| map.shard_of(slot) == shard;
                 let decisions = reader.with_snapshot(|view| slots.decisions(view, is_here));
@@ -222,22 +250,26 @@ impl MultiShardSteps {
             });
         }
         let keys = match names {
-            LatchTarget::Keys(keys) if fetch != Fetch::Nothing => keys.clone(),
-            _ => return self.fetched(txn_id, Ok(Fetched::default()), local, context),
+            LatchTarget::Keys(keys) if fetch != Fetch::Nothing => keys,
+            _ => return answer(txn_id, Some(acquiring), Ok(Fetched::default()), local, context),
         };
         let read = brought.and_then(|brought| brought.if_current(&local.shard.data));
-        match fetch_cached(&keys, fetch, read, local, context) {
-            Ok(InMemory::All(fetched)) => return self.fetched(txn_id, Ok(fetched), local, context),
+        match fetch_cached(keys, fetch, read, local, context) {
+            Ok(InMemory::All(fetched)) => {
+                return answer(txn_id, Some(acquiring), Ok(fetched), local, context);
+            }
             Ok(InMemory::Without(rows)) if brought.is_none() => {
                 context.stats.cold_reads += 1;
+                self.acquiring.insert((txn_id, shard), acquiring);
                 return self.missed.push((txn_id, shard, rows));
             }
             Ok(InMemory::Without(_) | InMemory::TooLong) => {}
-            Err(error) => return self.fetched(txn_id, Err(error), local, context),
+            Err(error) => return answer(txn_id, Some(acquiring), Err(error), local, context),
         }
-        local.shard.data.note_reads(&keys, |table| context.hash_of(table));
-        let placed = placed(&keys, context);
+        local.shard.data.note_reads(keys, |table| context.hash_of(table));
+        let placed = placed(keys, context);
         let (slots, reader) = reader_of_keys(&placed, local);
+        self.acquiring.insert((txn_id, shard), acquiring);
         context.jobs.read(false, move || {
             let result = reader.with_snapshot(|view| fetch_all(view, placed, &slots, fetch));
             JobResult::Fetched { gather: txn_id, shard, result }
@@ -252,52 +284,63 @@ impl MultiShardSteps {
         local: &mut LocalShard,
         context: &mut Context,
     ) {
-        let shard = &local.shard;
-        let acquiring = self.acquiring.remove(&(txn_id, shard.id));
-        if shard.has_failed() {
-            let done =
-                failure::acquired(txn_id, shard.id, acquiring.map(|of| of.names), result.ok(), context);
-            return context.send(txn_id.core, Message::StepDone(done));
-        }
-        let end = shard.log.written_or_pending();
-        let done = match result {
-            Ok(mut fetched) => {
-                if ClientId::is_distributed(txn_id.conn) {
-                    let keys =
-                        || fetched.rows.iter().map(|(table, name, _)| (*table, name.clone())).collect();
-                    fetched.changes = shard.data.watches.of(keys);
-                }
-                StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end }
-            }
-            Err(error) => {
-                let reply = Reply::Error(ClientError::reading_failed_in(shard.id, &error));
-                StepDone::Failed { gather: txn_id, shard: shard.id, reply }
-            }
-        };
-        // What a client is shown must not be lost later. Where writes are answered only when they are durable, or when
-        // replicas have them, reads wait for the same.
-        let (names, fetch) =
-            acquiring.map_or((LatchTarget::Shard, Fetch::Nothing), |of| (of.names, of.fetch));
-        let lsn = match &names {
-            _ if matches!(done, StepDone::Failed { .. }) => Lsn::ZERO,
-            LatchTarget::Keys(keys) => shard.data.awaited(keys, |table| context.hash_of(table)),
-            _ if shard.data.reads_wait => end,
-            _ => Lsn::ZERO,
-        };
-        let wait = match txn_id.conn {
-            // The node's own latches show no client anything, and a failover needs them while its replicas are gone.
-            0 => LogWait::Replicable(lsn),
-            // Nor do the latches of a prepared transaction that a new primary takes over wait for replicas.
-            conn if ClientId::is_distributed(conn)
-                && fetch == Fetch::Nothing
-                && matches!(names, LatchTarget::Keys(_)) =>
-            {
-                LogWait::Replicable(Lsn::ZERO)
-            }
-            _ => LogWait::of_latched(&names, lsn, &mut local.shard, context),
-        };
-        local.send_after((txn_id.core, Message::StepDone(done)), wait, context);
+        answer(txn_id, self.acquiring.remove(&(txn_id, local.shard.id)), result, local, context);
     }
+}
+
+fn refuse(txn_id: MultiShardId, shard: ShardId, context: &mut Context) {
+    context.send(txn_id.core, Message::StepDone(StepDone::Busy { gather: txn_id, shard }));
+}
+
+#[inline]
+fn answer(
+    txn_id: MultiShardId,
+    acquiring: Option<Acquiring>,
+    result: Result<Fetched, StoreError>,
+    local: &mut LocalShard,
+    context: &mut Context,
+) {
+    let shard = &local.shard;
+    if shard.has_failed() {
+        let done = failure::acquired(txn_id, shard.id, acquiring.map(|of| of.names), result.ok(), context);
+        return context.send(txn_id.core, Message::StepDone(done));
+    }
+    let end = shard.log.written_or_pending();
+    let done = match result {
+        Ok(mut fetched) => {
+            if ClientId::is_distributed(txn_id.conn) {
+                let keys = || fetched.rows.iter().map(|(table, name, _)| (*table, name.clone())).collect();
+                fetched.changes = shard.data.watches.of(keys);
+            }
+            StepDone::Acquired { gather: txn_id, shard: shard.id, fetched, after: end }
+        }
+        Err(error) => {
+            let reply = Reply::Error(ClientError::reading_failed_in(shard.id, &error));
+            StepDone::Failed { gather: txn_id, shard: shard.id, reply }
+        }
+    };
+    // What a client is shown must not be lost later. Where writes are answered only when they are durable, or when
+    // replicas have them, reads wait for the same.
+    let (names, fetch) = acquiring.map_or((LatchTarget::Shard, Fetch::Nothing), |of| (of.names, of.fetch));
+    let lsn = match &names {
+        _ if matches!(done, StepDone::Failed { .. }) => Lsn::ZERO,
+        LatchTarget::Keys(keys) => shard.data.awaited(keys, |table| context.hash_of(table)),
+        _ if shard.data.reads_wait => end,
+        _ => Lsn::ZERO,
+    };
+    let wait = match txn_id.conn {
+        // The node's own latches show no client anything, and a failover needs them while its replicas are gone.
+        0 => LogWait::Replicable(lsn),
+        // Nor do the latches of a prepared transaction that a new primary takes over wait for replicas.
+        conn if ClientId::is_distributed(conn)
+            && fetch == Fetch::Nothing
+            && matches!(names, LatchTarget::Keys(_)) =>
+        {
+            LogWait::Replicable(Lsn::ZERO)
+        }
+        _ => LogWait::of_latched(&names, lsn, &mut local.shard, context),
+    };
+    local.send_after((txn_id.core, Message::StepDone(done)), wait, context);
 }
 
 /// Requests latches, and returns whether they are granted at once.
@@ -408,6 +451,8 @@ fn fetch_cached(
         return Ok(InMemory::TooLong);
     }
     let (mut fetched, now_s) = (Fetched::default(), (context.clock.now_ms() / 1000) as u32);
+    fetched.rows.reserve_exact(keys.len());
+    fetched.next_index.reserve_exact(keys.len());
     let (data, mut missed) = (&mut local.shard.data, None::<Wanted>);
     for (table, name) in keys {
         let slot = context.hash_of(*table).slot_of(name);

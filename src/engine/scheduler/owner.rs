@@ -16,6 +16,7 @@ use super::messages::{
 };
 use super::multi_shard_steps::MultiShardSteps;
 use super::pattern_delete::PatternDeletes;
+use super::prefetch;
 use super::published::Published;
 use super::replication::ShardReplication;
 use super::scan::Scans;
@@ -65,6 +66,7 @@ pub struct Owner {
     pub(super) replica_since_ms: u64,
     /// How many shards of the node had failed when this core last looked.
     pub(super) failed_count: usize,
+    pub(super) next_disk_report_ms: u64,
 }
 
 impl Owner {
@@ -93,6 +95,7 @@ impl Owner {
             was_replica: false,
             replica_since_ms: 0,
             failed_count: 0,
+            next_disk_report_ms: 0,
         }
     }
 
@@ -133,12 +136,19 @@ impl Owner {
         }
     }
 
-    /// Runs what another core has sent for one of its connections.
+    /// Runs what another core has sent for its connections.
     pub fn run_all(&mut self, calls: &Calls) {
-        let writer = self.writer(calls.client);
-        self.tasks.run_all(calls, &mut self.local, &mut self.context);
+        prefetch::touch_calls(calls, &self.local, &self.context);
+        for (client, heads) in calls.by_client() {
+            let writer = self.writer(client);
+            self.tasks.run_of(client, (calls, heads), &mut self.local, &mut self.context);
+            if writer.is_some() || self.local.shards().any(|of| of.data.waiters.ready.may_have_passing()) {
+                self.end_batches();
+                drop(writer);
+                self.pass_served_keys();
+            }
+        }
         self.end_batches();
-        drop(writer);
         self.pass_served_keys();
     }
 

@@ -3,7 +3,9 @@
 //!
 //! This is only a hint: leaving it out changes no reply.
 
+use super::context::Context;
 use super::local::LocalShards;
+use super::messages::{Call, Calls};
 use crate::shard::data::Data;
 use crate::shard::hot::{Hot, NamedElements, RowNameRef};
 use crate::shard::slot_table::NONE;
@@ -24,8 +26,31 @@ const CPU_CACHE_BYTES: u64 = 1 << 20;
 /// The same bound in elements, when all commands use one collection: earlier pipelines have usually cached it.
 const CPU_CACHE_ELEMENTS: usize = 4096;
 
-/// Whether the rows in memory are more than what the CPU's caches hold.
+/// Whether this core owns enough of the keys that its clients name, and `has_many_rows`.
 pub fn is_worth_it(local: &LocalShards) -> bool {
+    local.has_one_shard_in(4) && has_many_rows(local)
+}
+
+/// Touches the rows of the first commands that another core has sent.
+pub(super) fn touch_calls(calls: &Calls, local: &LocalShards, context: &Context) {
+    /// With fewer, the steps cost more than the overlap saves.
+    const CALLS_MIN: usize = 6;
+    if calls.len() < CALLS_MIN || !has_many_rows(local) {
+        return;
+    }
+    let (table, mut ahead) = (calls.heads()[0].table, Prefetch::default());
+    let hash = context.hash_of(table);
+    for head in calls.heads().iter().take(MOST).filter(|head| head.table == table) {
+        if let Call { slot: Some(slot), args, .. } = calls.call(head, Some(hash)) {
+            ahead.note_by(&args, |_| slot);
+        }
+    }
+    ahead.touch(table, local, |slot| context.map.shard_of(slot));
+}
+
+/// Whether the rows in memory are more than what the CPU's caches hold.
+#[inline]
+fn has_many_rows(local: &LocalShards) -> bool {
     // Few keys that are written again and again are in both memtables, but are read from only one.
     let bytes = |hot: &Hot| hot.memtable_bytes().max(hot.older_bytes()) as u64 + hot.cache_bytes();
     local.shards().map(|shard| bytes(&shard.data.hot)).sum::<u64>() >= CPU_CACHE_BYTES
@@ -47,12 +72,17 @@ pub struct Prefetch<'n> {
 impl<'n> Prefetch<'n> {
     /// Adds a command that has at least one argument. Returns the slot of the first argument.
     pub fn note(&mut self, args: &Args<'n>, hash: SlotHash) -> Slot {
+        self.note_by(args, |name| hash.slot_of(name))
+    }
+
+    #[inline(always)]
+    fn note_by(&mut self, args: &Args<'n>, slot_of: impl FnOnce(&[u8]) -> Slot) -> Slot {
         let name = args.get(1);
         let last = self.key_count.checked_sub(1).and_then(|last| self.keys[last]);
         let slot = match last {
             Some((of, slot)) if of == name => slot,
             _ => {
-                let slot = hash.slot_of(name);
+                let slot = slot_of(name);
                 self.keys[self.key_count] = Some((name, slot));
                 self.key_count += 1;
                 slot

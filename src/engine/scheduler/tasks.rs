@@ -7,6 +7,7 @@
 mod attempt;
 pub mod cold_reads;
 pub mod command_order;
+mod hops;
 mod invariants;
 mod lazy_expiry;
 pub(super) mod pending_reads;
@@ -21,7 +22,7 @@ use super::jobs::JobResult;
 use super::large_commits::{CommitOf, LargeCommit};
 use super::local::{LocalIndex, LocalShard, LocalShards};
 use super::maintenance::pacer::Sizes;
-use super::messages::{Answer, Calls, Message, MultiShardId};
+use super::messages::{Answer, Message, MultiShardId};
 use crate::shard::call::{Call, ClientId, OwnedCall};
 use crate::shard::changed_keys::CurrentWriter;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
@@ -31,8 +32,6 @@ use crate::shard::state::{Shard, WriteKind};
 use attempt::{Attempt, Sender, attempt, attempt_next, failed, obstacle};
 use cold_reads::{ColdReadResult, ReadTogether};
 use command_order::CommandOrder;
-use haypile_base::buggify;
-use haypile_base::clock::Moment;
 use haypile_base::error::ClientError;
 use haypile_base::invariant;
 use haypile_base::knobs::Knob;
@@ -158,42 +157,6 @@ impl Tasks {
         }
     }
 
-    /// Runs what another core has sent for one of its connections.
-    pub fn run_all(&mut self, calls: &Calls, local: &mut LocalShards, context: &mut Context) {
-        match context.recorders.core.is_on() {
-            true => self.run_each::<true>(calls, local, context),
-            false => self.run_each::<false>(calls, local, context),
-        }
-    }
-
-    fn run_each<const RECORDS: bool>(
-        &mut self,
-        calls: &Calls,
-        local: &mut LocalShards,
-        context: &mut Context,
-    ) {
-        let mut slice = TimeSlice::default();
-        for (seq, call) in calls.iter() {
-            if (slice.poll() || buggify!(Preempt)) && !self.order.must_queue(calls.client, false) {
-                self.preempt(calls.client, context.published.is_replica());
-            }
-            let began = RECORDS.then(Moment::now);
-            if self.postponed.is_full() && !self.order.must_queue(calls.client, call.writes()) {
-                let (of, was_replica) = (local.of_mut(call.shard), context.published.is_replica());
-                self.order.begin(calls.client, call.writes());
-                self.park((calls.client, seq), call.to_owned(), was_replica, Attempt::Postponed, of, context);
-            } else if let Some((reply, lsn)) = self.run(calls.client, seq, &call, local, context) {
-                let answer = Answer { conn: calls.client.conn, seq, reply };
-                let wait = LogWait::Acknowledgeable(lsn);
-                self.deliver(calls.client.core, answer, wait, local.of_mut(call.shard), context);
-            }
-            if let Some(began) = began {
-                let shard = &mut local.of_mut(call.shard).shard;
-                context.recorders.note_run(&call, began.elapsed(), shard, context.hash_of(call.table));
-            }
-        }
-    }
-
     /// Makes a client's next commands wait for a later turn. They queue as behind a write, which keeps them in order.
     fn preempt(&mut self, client: ClientId, was_replica: bool) {
         self.order.begin(client, true);
@@ -201,6 +164,7 @@ impl Tasks {
     }
 
     /// Delivers a reply to the sender of the command: a client on some core, or this core itself.
+    #[inline]
     fn deliver(
         &mut self,
         to: CoreId,
@@ -221,6 +185,8 @@ impl Tasks {
             self.finished_own.push(finished);
         } else if to == context.setting.core && matches!(wait, LogWait::Acknowledgeable(_)) {
             self.finished.push(finished);
+        } else if finished.lsn == Lsn::ZERO {
+            context.send_answer(to, finished.answer);
         } else {
             let message = Message::Answers(vec![finished.answer]);
             local.send_after((to, message), wait, context);

@@ -34,6 +34,9 @@ use haypile_storage::binlog::Lsn;
 use haypile_storage::store::effects::BodyError;
 use std::time::Instant;
 
+/// All cores report under one lock. Without a bound on the disk, they only need to learn of a new one.
+const DISK_REPORT_EVERY_MS: u64 = 90;
+
 impl Owner {
     /// Takes what the pools have finished; true if there was something.
     pub fn take_results(&mut self) -> Result<bool, Fault> {
@@ -207,7 +210,12 @@ impl Owner {
     /// tick.
     pub fn tick(&mut self) -> Result<(), Fault> {
         self.context.end_lapsed_expire_limit();
-        self.check_disk_bounds();
+        let monotonic_ms = self.context.clock.monotonic_ms();
+        if self.context.disk.has_bounds() || monotonic_ms >= self.next_disk_report_ms {
+            self.check_disk_bounds();
+            self.next_disk_report_ms =
+                if self.context.disk.has_bounds() { 0 } else { monotonic_ms + DISK_REPORT_EVERY_MS };
+        }
         for at in self.local.indexes() {
             let compacts =
                 self.local.iter().any(|of| of.upkeep.is_compacting(&of.shard) && !of.shard.has_failed());

@@ -98,7 +98,7 @@ impl Uses {
 }
 
 pub struct Latches<O> {
-    requests: BTreeMap<Number, QueuedRequest<O>>,
+    requests: FxHashMap<Number, QueuedRequest<O>>,
     by_owner: FxHashMap<O, Number>,
     last_number: Number,
     keys: FxHashMap<(TableId, Bytes), Uses>,
@@ -111,7 +111,7 @@ pub struct Latches<O> {
 impl<O> Default for Latches<O> {
     fn default() -> Self {
         Latches {
-            requests: BTreeMap::new(),
+            requests: FxHashMap::default(),
             by_owner: FxHashMap::default(),
             last_number: 0,
             keys: FxHashMap::default(),
@@ -169,6 +169,10 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         is_apart: impl Fn(&LatchRequest<O>) -> bool,
     ) -> bool {
         let mut earlier = self.earlier(&request.names, request.exclusive);
+        if earlier.is_empty() {
+            self.add(request, 0, Vec::new());
+            return true;
+        }
         earlier.retain(|other| {
             let other = &self.requests[other].request;
             matches!((&request.names, &other.names), (LatchTarget::Keys(_), LatchTarget::Keys(_)))
@@ -180,43 +184,26 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         if !free && !wait {
             return false;
         }
-        self.last_number += 1;
-        let number = self.last_number;
-        for earlier in &earlier {
-            self.requests.get_mut(earlier).expect("it is not released").holds_up.push(number);
-        }
         for passed in &passed {
             self.requests.get_mut(passed).expect("it is not released").passed_by += 1;
         }
-        self.by_owner.insert(request.owner, number);
-        let queued = QueuedRequest {
-            request,
-            earlier: earlier.len(),
-            passed_by: 0,
-            holds_up: passed,
-            passing: Vec::new(),
-            given_up: false,
-        };
-        self.requests.insert(number, queued);
-        self.enter(number);
+        let number = self.add(request, earlier.len(), passed);
+        for earlier in &earlier {
+            self.requests.get_mut(earlier).expect("it is not released").holds_up.push(number);
+        }
         free
     }
 
-    /// Queues a request at each of its keys, behind all earlier ones.
-    fn enter(&mut self, number: Number) {
-        let queued = &self.requests[&number];
-        let LatchTarget::Keys(keys) = &queued.request.names else { return self.wide.push(number) };
-        for key in keys {
-            let uses = self.keys.entry(key.clone()).or_default();
-            if queued.request.exclusive {
-                (uses.last_writer, uses.readers) = (Some(number), SmallVec::new());
-            } else {
-                uses.readers.push(number);
-            }
-        }
-        if queued.is_held() {
-            self.hold(number);
-        }
+    /// Adds a request that waits for so many earlier ones.
+    fn add(&mut self, request: LatchRequest<O>, earlier: usize, holds_up: Vec<Number>) -> Number {
+        self.last_number += 1;
+        let number = self.last_number;
+        self.by_owner.insert(request.owner, number);
+        let queued =
+            QueuedRequest { request, earlier, passed_by: 0, holds_up, passing: Vec::new(), given_up: false };
+        enter(&mut self.keys, &mut self.wide, number, &queued);
+        self.requests.insert(number, queued);
+        number
     }
 
     /// Removes all requests that wait, directly or behind others, for an exclusive latch on one of these keys; without
@@ -226,7 +213,9 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             keys.is_empty() || request.exclusive && keys.iter().any(|key| covers(&request.names, key))
         };
         let (mut behind, mut passing, mut gone) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for queued in self.requests.values_mut() {
+        let mut in_order: Vec<_> = self.requests.iter_mut().collect();
+        in_order.sort_unstable_by_key(|(number, _)| **number);
+        for (_, queued) in in_order {
             let holds_up_any = !queued.holds_up.is_empty() || !queued.passing.is_empty();
             if holds_up_any && queued.is_held() && is_meant(&queued.request) {
                 behind.append(&mut queued.holds_up);
@@ -246,8 +235,9 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             self.requests.values_mut().for_each(|queued| queued.holds_up.retain(stays));
             self.keys.clear();
             self.wide.clear();
-            let left: Vec<Number> = self.requests.keys().copied().collect();
-            left.into_iter().for_each(|number| self.enter(number));
+            for (number, queued) in BTreeMap::from_iter(&self.requests) {
+                enter(&mut self.keys, &mut self.wide, *number, queued);
+            }
         }
         (gone.into_values().filter(|queued| !queued.given_up).map(|queued| queued.request).collect(), passing)
     }
@@ -265,7 +255,9 @@ impl<O: Copy + Eq + Hash> Latches<O> {
         let mut earlier: Vec<Number> = Vec::new();
         let LatchTarget::Keys(keys) = names else {
             let found = self.requests.iter().filter(|(_, queued)| conflicts(queued));
-            return found.map(|(number, _)| *number).collect();
+            earlier.extend(found.map(|(number, _)| *number));
+            earlier.sort_unstable();
+            return earlier;
         };
         for uses in keys.iter().filter_map(|key| self.keys.get(key)) {
             match exclusive && !uses.readers.is_empty() {
@@ -428,6 +420,30 @@ impl<O: Copy + Eq + Hash> Latches<O> {
             self.hold(number);
         }
         granted
+    }
+}
+
+/// Queues a request at each of its keys, behind all earlier ones.
+fn enter<O>(
+    all: &mut FxHashMap<(TableId, Bytes), Uses>,
+    wide: &mut Vec<Number>,
+    number: Number,
+    queued: &QueuedRequest<O>,
+) {
+    let LatchRequest { names: LatchTarget::Keys(keys), exclusive, .. } = &queued.request else {
+        return wide.push(number);
+    };
+    for key in keys {
+        let uses = all.entry(key.clone()).or_default();
+        if *exclusive {
+            (uses.last_writer, uses.readers) = (Some(number), SmallVec::new());
+        } else {
+            uses.readers.push(number);
+        }
+        if queued.is_held() {
+            uses.holders.push(number);
+            uses.exclusively = *exclusive;
+        }
     }
 }
 

@@ -433,7 +433,12 @@ impl Core {
         }
     }
 
+    #[inline]
     pub fn answer(&mut self, answer: Answer, log_wait: Option<LogWait>) {
+        let is_final = !self.waits.takes_answers() && !self.scripts.takes_answers() && self.execs.is_empty();
+        if is_final && !matches!(answer.reply, Reply::Noted(_)) {
+            return self.reply(answer, log_wait);
+        }
         let Some(answer) = self.after_waiters(answer, log_wait) else { return };
         let Some(answer) = self.final_answer(answer) else { return };
         if self.runs_again(ReplyTicket::new(answer.conn, answer.seq), &answer.reply) {
@@ -441,6 +446,10 @@ impl Core {
         }
         let Some(answer) = self.notify_subscribers(answer, log_wait) else { return };
         let Some(answer) = self.exec_answered(answer, log_wait) else { return };
+        self.reply(answer, log_wait);
+    }
+
+    fn reply(&mut self, answer: Answer, log_wait: Option<LogWait>) {
         let Some(index) = self.connections.by_id(answer.conn) else { return };
         let (session, stats) = (&self.connections[index].session, &mut self.owner.context.stats);
         counts::note_forwarded_reply(&answer.reply, session, stats);
@@ -452,7 +461,8 @@ impl Core {
             self.logger(index).reply(answer.seq, &answer.reply, || words);
         }
         let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
-        self.record_deferred(index, timer, failed);
+        self.record_deferred(index, &timer, failed);
+        self.timing.recycle(timer);
         self.go_on(index);
     }
 
@@ -616,12 +626,16 @@ impl Core {
         let logged = config.slowlog_log_slower_than_us >= 0
             || config.commandlog_request_larger_than >= 0
             || config.commandlog_reply_larger_than >= 0;
-        let words = if logged { LoggedArgs::of(count, word) } else { LoggedArgs::default() };
-        self.timing.start_timer(called, stage, words)
+        let mut timer = self.timing.start_timer(called, stage);
+        match logged {
+            true => timer.words.set(count, word),
+            false => timer.words = LoggedArgs::default(),
+        }
+        timer
     }
 
     /// Records a command whose deferred reply has come.
-    fn record_deferred(&mut self, index: ConnIndex, timer: CommandTimer, failed: bool) {
+    fn record_deferred(&mut self, index: ConnIndex, timer: &CommandTimer, failed: bool) {
         if failed && timer.is_forbidden {
             return self.timing.commands.rejected(timer.called);
         }
@@ -632,7 +646,7 @@ impl Core {
             self.logger(index).command(CommandLog::LargeRequest, bytes, timer.words.clone(), timer.stage);
         }
         if self.is_slow(nanos) {
-            self.logger(index).command(CommandLog::Slow, nanos / 1000, timer.words, timer.stage);
+            self.logger(index).command(CommandLog::Slow, nanos / 1000, timer.words.clone(), timer.stage);
         }
     }
 

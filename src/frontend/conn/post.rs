@@ -3,8 +3,9 @@
 
 use super::lane::{LaneMessage, Moving};
 use super::nodes::links::{Links, Purpose};
+use haypile_base::limits::cores::CALLS_MAX_BYTES;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{CoreId, ShardId};
+use haypile_base::slot::{CoreId, ShardId, SlotHash};
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::waiting::{BlockedUpdate, Waiting};
 use haypile_engine::scheduler::messages::{Answer, Call, Calls, ClientId, Message, Tracking};
@@ -18,12 +19,18 @@ pub struct Post {
     outgoing: Vec<(CoreId, Message)>,
     /// Messages of this core to itself.
     own: VecDeque<Message>,
-    /// Commands for other cores, by core; collected while the bytes of one connection are parsed.
+    /// By core: the commands for it since the last other message to it.
     calls: Vec<Option<Calls>>,
+    /// The cores that may have such commands.
+    called: Vec<CoreId>,
+    /// By core, during `hand_over`: the answers for it; and the cores that have some.
+    answers: Vec<Vec<Answer>>,
+    answered: Vec<CoreId>,
     /// Connections on their way to other cores.
     departing: Vec<(CoreId, Box<Moving>)>,
     /// Whether the lane to each core is full.
     congested: Vec<bool>,
+    is_any_congested: bool,
     /// By core: invalidations for its clients were dropped because its lane was full.
     missed_invalidations: Vec<bool>,
     pub(crate) links: Links,
@@ -37,33 +44,47 @@ impl Post {
             outgoing: Vec::new(),
             own: VecDeque::new(),
             calls: (0..cores).map(|_| None).collect(),
+            called: Vec::new(),
+            answers: (0..cores).map(|_| Vec::new()).collect(),
+            answered: Vec::new(),
             departing: Vec::new(),
             links: Links::default(),
             congested: vec![false; usize::from(cores)],
+            is_any_congested: false,
             missed_invalidations: vec![false; usize::from(cores)],
         }
     }
 
+    #[inline]
     pub fn send(&mut self, to: CoreId, message: Message) {
+        self.end_calls(to);
         self.outgoing.push((to, message));
     }
 
     /// Sends a message to every core, this one included.
     pub fn send_all(&mut self, message: impl Fn() -> Message) {
-        self.outgoing.extend((0..self.cores).map(|core| (CoreId(core), message())));
+        (0..self.cores).for_each(|core| self.send(CoreId(core), message()));
     }
 
-    /// Sends a command of a connection to the core that owns its shard, once `send_calls` is called.
-    pub fn call(&mut self, to: CoreId, client: ClientId, call: &Call<'_>, seq: u64) {
-        self.calls[usize::from(to.0)].get_or_insert_with(|| Calls::new(client)).push(call, seq);
+    /// Sends a command of a connection to the core that owns its shard. The commands of all connections share a message.
+    /// `hash` is that of the command's table.
+    #[inline]
+    pub fn call(&mut self, to: CoreId, (client, seq): (ClientId, u64), call: &Call<'_>, hash: SlotHash) {
+        let calls = self.calls[usize::from(to.0)].get_or_insert_with(|| {
+            self.called.push(to);
+            Calls::with_room(client, call)
+        });
+        calls.push_of((client.conn, seq), call, Some(hash));
+        if calls.bytes_held() >= CALLS_MAX_BYTES {
+            self.end_calls(to);
+        }
     }
 
-    /// Sends the commands collected for other cores, one message per core.
-    pub fn send_calls(&mut self) {
-        for (core, calls) in self.calls.iter_mut().enumerate() {
-            if let Some(calls) = calls.take() {
-                self.outgoing.push((CoreId(core as u16), Message::Calls(calls)));
-            }
+    /// Other messages must not overtake the commands.
+    #[inline]
+    fn end_calls(&mut self, to: CoreId) {
+        if let Some(calls) = self.calls.get_mut(usize::from(to.0)).filter(|calls| calls.is_some()) {
+            self.outgoing.extend(calls.take().map(|calls| (to, Message::Calls(calls))));
         }
     }
 
@@ -95,7 +116,7 @@ impl Post {
     }
 
     pub fn is_any_congested(&self) -> bool {
-        self.congested.contains(&true)
+        self.is_any_congested
     }
 
     /// The next message of this core to itself.
@@ -110,38 +131,53 @@ impl Post {
     /// Puts everything into the lanes, with the messages of this core's shards behind it. Answers to one core share a
     /// message.
     pub fn hand_over(&mut self, of_shards: &mut Vec<(CoreId, Message)>, lanes: &mut Lanes<LaneMessage>) {
-        self.outgoing.append(of_shards);
-        let mut answers: Vec<Vec<Answer>> = Vec::new();
-        for (to, message) in self.outgoing.drain(..) {
-            match message {
-                message if to == self.core => self.own.push_back(message),
-                // That core's clients are told that all keys have changed, once the lane has capacity again.
-                Message::Tracking(Tracking::Changed { .. } | Tracking::Replicated { .. })
-                    if self.congested[usize::from(to.0)] =>
-                {
-                    self.missed_invalidations[usize::from(to.0)] = true;
-                }
-                Message::Answers(mut more) => {
-                    answers.resize_with(answers.len().max(usize::from(to.0) + 1), Vec::new);
-                    answers[usize::from(to.0)].append(&mut more);
-                }
-                message => lanes.send(usize::from(to.0), LaneMessage::Message(message)),
+        let mut outgoing = std::mem::take(&mut self.outgoing);
+        outgoing.drain(..).for_each(|(to, message)| self.put(to, message, lanes));
+        self.outgoing = outgoing;
+        for to in self.called.drain(..).map(|to| usize::from(to.0)) {
+            if let Some(calls) = self.calls[to].take() {
+                lanes.send(to, LaneMessage::Message(Message::Calls(calls)));
             }
         }
-        for (to, answers) in answers.into_iter().enumerate().filter(|(_, answers)| !answers.is_empty()) {
-            lanes.send(to, LaneMessage::Message(Message::Answers(answers)));
+        of_shards.drain(..).for_each(|(to, message)| self.put(to, message, lanes));
+        for to in self.answered.drain(..).map(|to| usize::from(to.0)) {
+            lanes.send(to, LaneMessage::Message(Message::Answers(std::mem::take(&mut self.answers[to]))));
         }
         for (to, moving) in self.departing.drain(..) {
             lanes.send(usize::from(to.0), LaneMessage::Connection(moving));
         }
     }
 
+    #[inline(always)]
+    fn put(&mut self, to: CoreId, message: Message, lanes: &mut Lanes<LaneMessage>) {
+        let at = usize::from(to.0);
+        match message {
+            message if to == self.core => self.own.push_back(message),
+            // That core's clients are told that all keys have changed, once the lane has capacity again.
+            Message::Tracking(Tracking::Changed { .. } | Tracking::Replicated { .. })
+                if self.congested[at] =>
+            {
+                self.missed_invalidations[at] = true;
+            }
+            Message::Answers(first) if self.answers[at].is_empty() => {
+                self.answered.push(to);
+                self.answers[at] = first;
+            }
+            Message::Answers(mut more) => self.answers[at].append(&mut more),
+            message => lanes.send(at, LaneMessage::Message(message)),
+        }
+    }
+
     pub fn note_congestion(&mut self, lanes: &Lanes<LaneMessage>) {
+        if !self.is_any_congested && !lanes.any_congested() {
+            return;
+        }
         for (to, congested) in self.congested.iter_mut().enumerate() {
             *congested = lanes.congested(to);
             if !*congested && std::mem::take(&mut self.missed_invalidations[to]) {
                 self.outgoing.push((CoreId(to as u16), Message::Tracking(Tracking::AllChanged)));
             }
         }
+        self.is_any_congested = self.congested.contains(&true);
     }
 }

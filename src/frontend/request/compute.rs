@@ -30,6 +30,7 @@ use haypile_storage::store::tx::{
     WholeTables,
 };
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -329,23 +330,30 @@ pub(crate) fn split(effects: Vec<Effect>, map: &SlotMap) -> BTreeMap<ShardId, Ve
     works
 }
 
+/// The row under one name in each table.
+type RowsOfName = SmallVec<[(TableId, Option<Row>); 1]>;
+
 /// The rows and elements that the shards have sent. Only keys that were latched are in it.
 #[derive(Default)]
 pub(super) struct FetchedSource {
-    rows: FxHashMap<(TableId, Bytes), Option<Row>>,
+    rows: FxHashMap<Bytes, RowsOfName>,
     elements: FxHashMap<(TableId, Bytes, Version, Bytes), Bytes>,
     next_index: FxHashMap<(TableId, Slot), u64>,
 }
 
 impl FetchedSource {
     pub fn new(fetched: Vec<Fetched>) -> FetchedSource {
-        let mut source = FetchedSource::default();
+        let (mut source, keys) = (FetchedSource::default(), fetched.iter().map(|part| part.rows.len()).sum());
+        source.rows.reserve(keys);
+        source.next_index.reserve(keys);
         fetched.into_iter().for_each(|part| source.take(part));
         source
     }
 
     fn take(&mut self, fetched: Fetched) {
-        self.rows.extend(fetched.rows.into_iter().map(|(table, name, row)| ((table, name), row)));
+        for (table, name, row) in fetched.rows {
+            self.rows.entry(name).or_default().push((table, row));
+        }
         let elements = fetched.elements.into_iter();
         self.elements
             .extend(elements.map(|(table, name, version, sub, value)| ((table, name, version, sub), value)));
@@ -356,8 +364,8 @@ impl FetchedSource {
 
 impl Source for FetchedSource {
     fn row(&mut self, key: KeyRef<'_>) -> Result<Option<Row>, Stop> {
-        match self.rows.get(&(key.table, Bytes::copy_from_slice(key.name))) {
-            Some(row) => Ok(row.clone()),
+        match self.rows.get(key.name).and_then(|rows| rows.iter().find(|(table, _)| *table == key.table)) {
+            Some((_, row)) => Ok(row.clone()),
             None => Err(Stop::Fault("a key that the command's spec does not name".into())),
         }
     }

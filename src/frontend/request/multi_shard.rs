@@ -17,7 +17,7 @@ use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Assignment;
 use haypile_base::slot::{ShardId, TableId, set};
-use haypile_base::{invariant, limits};
+use haypile_base::{invariant, limits, value};
 use haypile_commands::command::{Group, KeyArg, KeyArgs, flag};
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{
@@ -223,7 +223,7 @@ impl MultiShardTransaction {
             .map(|(shard, names)| Participant { shard, names, held: false, after: Lsn::ZERO })
             .collect();
         let phase = Phase::Trying { outstanding: participants.len(), busy: None };
-        let (fetched, reply, protocol) = (Vec::new(), None, Protocol::default());
+        let (fetched, reply, protocol) = (Vec::with_capacity(participants.len()), None, Protocol::default());
         let look_ups = LookUps::default();
         MultiShardTransaction {
             id,
@@ -390,10 +390,8 @@ impl MultiShardTransaction {
     }
 
     fn participant(&mut self, shard: ShardId) -> &mut Participant {
-        self.participants
-            .iter_mut()
-            .find(|participant| participant.shard == shard)
-            .expect("only asked shards answer")
+        let at = self.participants.binary_search_by_key(&shard, |participant| participant.shard);
+        &mut self.participants[at.expect("only asked shards answer")]
     }
 
     fn acquire(&self, participant: &Participant, wait: bool) -> Step {
@@ -535,7 +533,7 @@ impl MultiShardTransaction {
                     // The first key of SORT is read, and the result goes to the second.
                     let keys = call.command.spec.keys.of(&call.call().args).unwrap_or_default();
                     let read = usize::from(call.command.spec.has(flag::MAY_STORE));
-                    self.written = by_shard(&call, keys.iter().skip(read), context);
+                    self.written = BTreeMap::from_iter(by_shard(&call, keys.iter().skip(read), context));
                 }
                 let may_be_short = !self.long && !self.reads_table();
                 let steps_max = if may_be_short {
@@ -615,22 +613,21 @@ pub fn own_slots(map: &SlotMap, table: Option<TableId>) -> Reply {
     Reply::Ready(format!("+OK {}\r\n", set::shown_all(&own)).into())
 }
 
-/// The names of a command's keys, by shard.
+/// The names of a command's keys, by shard, ascending.
 fn by_shard<'k>(
     call: &OwnedCall,
     keys: impl Iterator<Item = &'k KeyArg>,
     context: &CoordinatorContext<'_>,
-) -> BTreeMap<ShardId, Vec<(TableId, Bytes)>> {
-    let mut by_shard: BTreeMap<ShardId, Vec<(TableId, Bytes)>> = BTreeMap::new();
+) -> Vec<(ShardId, Vec<(TableId, Bytes)>)> {
     let (args, hash) = (call.call().args, context.scope_in(call.table).hash);
-    for key in keys {
-        let name = args.get(key.arg);
-        let shard = route::shard_of(context.map, hash, name);
-        by_shard
-            .entry(shard)
-            .or_default()
-            .push((key.table.unwrap_or(call.table), Bytes::copy_from_slice(name)));
-    }
+    let mut keys: Vec<_> =
+        keys.map(|key| (route::shard_of(context.map, hash, args.get(key.arg)), key)).collect();
+    keys.sort_by_key(|(shard, _)| *shard);
+    let name = |(_, key): &(_, &KeyArg)| (key.table.unwrap_or(call.table), value::copied(args.get(key.arg)));
+    let mut by_shard = Vec::with_capacity(keys.len());
+    by_shard.extend(
+        keys.chunk_by(|one, next| one.0 == next.0).map(|of| (of[0].0, of.iter().map(name).collect())),
+    );
     by_shard
 }
 

@@ -20,8 +20,12 @@ pub struct Lanes<T> {
     core: usize,
     outgoing: Vec<Option<Outgoing<T>>>,
     incoming: Vec<Option<Consumer<T>>>,
-    /// For each incoming lane, how many messages `receive_counted` takes.
-    counted: Vec<usize>,
+    /// The outgoing lanes that `flush` has to look at. So it takes no time for the others.
+    unflushed: Vec<usize>,
+    /// The number of outgoing lanes that are congested.
+    congested: usize,
+    /// The incoming lanes from which `receive_counted` takes messages, and how many from each.
+    counted: Vec<(usize, usize)>,
     /// The lane with which the next `receive` starts, so that a busy core does not starve the others.
     first: usize,
 }
@@ -43,7 +47,9 @@ impl Mesh {
                 core,
                 outgoing: Vec::new(),
                 incoming: Vec::new(),
-                counted: vec![0; cores],
+                unflushed: Vec::new(),
+                congested: 0,
+                counted: Vec::new(),
                 first: 0,
             })
             .collect();
@@ -70,16 +76,20 @@ impl<T: Send> Lanes<T> {
     }
 
     /// Queues `message` for core `to`, which sees it after the next [`flush`](Self::flush) at the latest.
+    #[inline]
     pub fn send(&mut self, to: usize, message: T) {
         let out = self.outgoing[to].as_mut().expect("a core does not send to itself");
         if !out.overflow.is_empty() {
-            out.overflow.push_back(message);
-            return;
+            return out.overflow.push_back(message);
         }
-        match out.lane.push(message) {
-            Ok(()) => out.unannounced = true,
-            Err(rtrb::PushError::Full(message)) => out.overflow.push_back(message),
+        if !out.unannounced {
+            self.unflushed.push(to);
         }
+        if out.lane.is_full() {
+            self.congested += 1;
+            return out.overflow.push_back(message);
+        }
+        out.push(message);
     }
 
     /// Whether the lane to `to` is full and messages wait on this side. False for the core itself.
@@ -94,7 +104,7 @@ impl<T: Send> Lanes<T> {
     }
 
     pub fn any_congested(&self) -> bool {
-        (0..self.outgoing.len()).any(|to| self.congested(to))
+        self.congested > 0
     }
 
     /// The number of messages that wait on this side for capacity in the lane to `to`.
@@ -105,13 +115,17 @@ impl<T: Send> Lanes<T> {
     /// Moves waiting messages into lanes that have capacity, then calls `wake` once for each core that has new messages
     /// since the last flush.
     pub fn flush(&mut self, mut wake: impl FnMut(usize)) {
-        for (to, out) in self.outgoing.iter_mut().enumerate() {
-            let Some(out) = out else { continue };
-            out.refill();
+        self.unflushed.retain(|&to| {
+            let out = self.outgoing[to].as_mut().expect("something was sent on it");
+            if !out.overflow.is_empty() {
+                out.refill();
+                self.congested -= usize::from(out.overflow.is_empty());
+            }
             if std::mem::take(&mut out.unannounced) {
                 wake(to);
             }
-        }
+            !out.overflow.is_empty()
+        });
     }
 
     /// Whether any message waits for this core. To be checked before it sleeps.
@@ -131,36 +145,49 @@ impl<T: Send> Lanes<T> {
 
     /// Counts up to `limit` messages of each lane; returns their number.
     pub fn count_waiting(&mut self, limit: usize) -> usize {
-        for (counted, lane) in self.counted.iter_mut().zip(&self.incoming) {
-            *counted = lane.as_ref().map_or(0, |lane| lane.slots().min(limit));
+        self.counted.clear();
+        for (from, lane) in self.incoming.iter().enumerate() {
+            if let Some(lane) = lane.as_ref().filter(|lane| !lane.is_empty()) {
+                self.counted.push((from, lane.slots().min(limit)));
+            }
         }
-        self.counted.iter().sum()
+        self.counted.iter().map(|(_, count)| count).sum()
     }
 
     /// Like `receive`, but leaves the messages that have come since `count_waiting`.
     pub fn receive_counted(&mut self, mut take: impl FnMut(usize, T)) -> usize {
-        let cores = self.incoming.len();
+        let (before, from_first) =
+            self.counted.split_at(self.counted.partition_point(|of| of.0 < self.first));
         let mut taken = 0;
-        for from in (self.first..cores).chain(0..self.first) {
-            let Some(lane) = &mut self.incoming[from] else { continue };
-            for _ in 0..std::mem::take(&mut self.counted[from]) {
-                let Ok(message) = lane.pop() else { break };
+        for &(from, count) in from_first.iter().chain(before) {
+            let lane = self.incoming[from].as_mut().expect("it has messages");
+            for _ in 0..count {
+                let Ok(message) = lane.pop() else { unreachable!("only this side takes from the lane") };
                 take(from, message);
-                taken += 1;
             }
+            taken += count;
         }
-        self.first = (self.first + 1) % cores.max(1);
+        self.counted.clear();
+        self.first = (self.first + 1) % self.incoming.len().max(1);
         taken
     }
 }
 
 impl<T> Outgoing<T> {
+    #[inline]
+    fn push(&mut self, message: T) {
+        assert!(self.lane.push(message).is_ok(), "only this side fills the lane, and it was not full");
+        self.unannounced = true;
+    }
+
     fn refill(&mut self) {
-        while !self.overflow.is_empty() && !self.lane.is_full() {
-            let message = self.overflow.pop_front().expect("looked a line above");
-            let pushed = self.lane.push(message);
-            assert!(pushed.is_ok(), "only this side fills the lane, and it was not full");
-            self.unannounced = true;
+        while !self.lane.is_full() {
+            let Some(message) = self.overflow.pop_front() else { break };
+            self.push(message);
+        }
+        if self.overflow.is_empty() {
+            // There is one for each pair of cores, so none keeps what a burst has needed.
+            self.overflow = VecDeque::new();
         }
     }
 }

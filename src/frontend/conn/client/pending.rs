@@ -500,9 +500,9 @@ impl Pending {
 
     /// Sets the reply of an earlier command and returns that command's timer. Replies that this one held up
     /// move to `out`.
-    pub fn answer(&mut self, seq: u64, reply: Reply, log_wait: Option<LogWait>) -> CommandTimer {
+    pub fn answer(&mut self, seq: u64, reply: Reply, log_wait: Option<LogWait>) -> Box<CommandTimer> {
         match self.settle(seq, reply, log_wait) {
-            ReplyEntry::Waiting(_, timer) => *timer,
+            ReplyEntry::Waiting(_, timer) => timer,
             _ => panic!("commands of a batch are answered with it"),
         }
     }
@@ -543,7 +543,9 @@ impl Pending {
         self.ready_bytes += bytes;
         self.log_waits += usize::from(log_wait.is_some());
         self.note_answered(bytes);
-        self.release();
+        if at == 0 {
+            self.release();
+        }
         before
     }
 

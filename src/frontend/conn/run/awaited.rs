@@ -76,6 +76,11 @@ pub struct Writers {
 }
 
 impl Writers {
+    #[inline]
+    pub(crate) fn any_running(&self) -> bool {
+        !self.running.is_empty()
+    }
+
     pub fn begin(&mut self, ticket: ReplyTicket, names: Vec<(ShardId, LatchTarget)>) {
         if !names.is_empty() {
             self.running.insert((ticket.conn(), ticket.seq()), AwaitedWrite { names, began: Instant::now() });

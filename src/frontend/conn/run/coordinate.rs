@@ -451,12 +451,13 @@ impl Core {
             &mut dyn FnMut(ShardId, Step),
         ) -> Next,
     ) {
-        let Some(mut running) = self.coordination.transactions.remove(&number) else {
+        let Some(running) = self.coordination.transactions.get_mut(&number) else {
             unreachable!("a coordinator outlives its steps");
         };
         let mut send = |shard, step| self.post.send(self.node.map.owner(shard), Message::Step(step));
         match advance(&mut running.transaction, &coordinator_context(&self.owner, &self.node), &mut send) {
             Next::Done(reply) => {
+                let running = self.coordination.transactions.remove(&number).expect("it was found above");
                 if running.is_large {
                     self.coordination.end_large_command(&mut self.connections);
                 }
@@ -468,14 +469,16 @@ impl Core {
                 }
                 self.owner.context.stats.note_look_ups(running.transaction.look_ups);
                 let reply = self.owner.context.note_events(ShardId(0), reply, Lsn::ZERO);
-                return self.answer_ticket(running.ticket, reply);
+                self.answer_ticket(running.ticket, reply);
             }
             Next::Compute(compute) => {
                 let to = self.node.core;
                 running.transaction.has_read(&mut send);
+                let (followed, is_long) = (running.transaction.followed, running.transaction.is_long());
                 let undeclared = running.transaction.undeclared_keys();
                 if !undeclared.is_empty() {
-                    self.note_undeclared(running.ticket, running.transaction.written());
+                    let (ticket, written) = (running.ticket, running.transaction.written());
+                    self.note_undeclared(ticket, written);
                 }
                 let copies = self.node.slot_copies.clone().map(|copies| Copies {
                     copies,
@@ -488,7 +491,7 @@ impl Core {
                     false => context.recorders.meter_of_job(&compute.call.call()),
                 };
                 let unprepared = (compute.scope.steps_max == u32::MAX)
-                    .then(|| context.unprepared(&compute.call.call(), running.transaction.followed))
+                    .then(|| context.unprepared(&compute.call.call(), followed))
                     .flatten();
                 let is_full = context.published.any_full();
                 let run = move || Message::Computed {
@@ -500,12 +503,11 @@ impl Core {
                     context.send(to, run());
                 } else {
                     let job = move || JobResult::Told { to, message: Box::new(run()) };
-                    context.jobs.run(running.transaction.is_long(), job);
+                    context.jobs.run(is_long, job);
                 }
             }
             Next::Wait => {}
         }
-        self.coordination.transactions.insert(number, running);
     }
 
     /// Sends a request to one thread, or with None to every core. The returned mailbox gets the responses.
@@ -576,6 +578,7 @@ impl Core {
     }
 
     /// Handles a message from another core, from a service thread or from this core itself.
+    #[inline]
     pub fn handle_message(&mut self, message: Message) {
         match message {
             Message::Calls(calls) => self.owner.run_all(&calls),

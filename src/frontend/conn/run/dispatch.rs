@@ -209,7 +209,6 @@ impl Core {
         // Commands that cannot start yet are retried, but their keys are not prefetched again.
         let begun = used + large.as_ref().map_or(0, |large: &LargeCommand| large.length);
         self.connections[index].looked_at = prefetched.saturating_sub(begun);
-        self.post.send_calls();
         self.forwarding.is_for_busy_client = false;
         (used, large)
     }
@@ -575,7 +574,7 @@ impl Core {
         self.wait_for_one(index, options, call, Stage::Hop);
         self.keep_called(client, seq, call);
         self.owner.context.stats.hops += 1;
-        self.post.call(owner_core, client, call, seq);
+        self.post.call(owner_core, (client, seq), call, self.owner.context.hash_of(call.table));
         self.connections[index].note_affinity(Some(owner_core), &self.node);
         Flow::Next
     }

@@ -46,6 +46,11 @@ pub(crate) struct Exec {
 pub struct Execs(FxHashMap<u64, Exec>);
 
 impl Execs {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether the command that runs for this connection is part of an EXEC. Such a command must not block.
     pub fn any_of(&self, conn: u64) -> bool {
         self.0.contains_key(&conn)

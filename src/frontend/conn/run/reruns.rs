@@ -22,6 +22,12 @@ pub struct Scripts {
 }
 
 impl Scripts {
+    /// Whether some answer may make its script run again.
+    #[inline]
+    pub(crate) fn takes_answers(&self) -> bool {
+        !self.under_way.is_empty() || !self.querying.is_empty()
+    }
+
     /// Whether this reply answers a script's query about the server. Such a query must not block.
     pub fn is_query(&self, ticket: ReplyTicket) -> bool {
         self.querying.contains_key(&(ticket.conn(), ticket.seq()))

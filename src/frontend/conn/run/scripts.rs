@@ -177,7 +177,7 @@ impl Core {
 
     /// A command has been answered. Returns whether it runs again.
     pub fn runs_again(&mut self, ticket: ReplyTicket, reply: &Reply) -> bool {
-        if self.scripts.under_way.is_empty() && self.scripts.querying.is_empty() {
+        if !self.scripts.takes_answers() {
             return false;
         }
         let key = (ticket.conn(), ticket.seq());

@@ -160,6 +160,12 @@ impl Waits {
         self.by_conn.is_empty()
     }
 
+    /// Whether some answer may not be for its client yet.
+    #[inline]
+    pub(crate) fn takes_answers(&self) -> bool {
+        !self.by_conn.is_empty() || self.writers.any_running()
+    }
+
     pub(super) fn begin(&mut self, ticket: ReplyTicket, call: OwnedCall) {
         invariant!(!self.by_conn.contains_key(&ticket.conn()), "a client has one blocking command at a time");
         let wait = Wait {

@@ -6,6 +6,7 @@ use super::traffic::Traffic;
 use crate::admin::command_table::CommandTable;
 use haypile_base::clock::Moment;
 use haypile_base::config::Config;
+use haypile_base::limits::cores::SPARE_TIMERS_MAX;
 use haypile_base::metrics::TurnStage;
 use haypile_base::metrics::commands::{CommandNames, CommandStats};
 use haypile_base::metrics::latency::Event;
@@ -25,6 +26,9 @@ pub struct Timing {
     /// Larger replies are shown to the `Logger`: those for COMMANDLOG, and all while hot keys are recorded.
     pub(crate) reply_threshold: i64,
     pub(crate) traffic: Traffic,
+    /// Those of answered commands. On many cores, nearly every command needs one.
+    #[expect(clippy::vec_box, reason = "the boxes are what is used again")]
+    spare_timers: Vec<Box<CommandTimer>>,
 }
 
 impl Default for Timing {
@@ -37,6 +41,7 @@ impl Default for Timing {
             large_replies: SlowLog::default(),
             reply_threshold: 0,
             traffic: Traffic::default(),
+            spare_timers: Vec::new(),
         }
     }
 }
@@ -188,13 +193,24 @@ impl Timing {
         std::mem::replace(&mut self.mark, Moment::now())
     }
 
-    /// Starts the timer of a command that will be answered later. `words`: empty if all logs are off.
-    pub fn start_timer(
-        &mut self,
-        called: CommandNames,
-        stage: Stage,
-        words: LoggedArgs,
-    ) -> Box<CommandTimer> {
-        CommandTimer::since(self.skip(), called, stage, words)
+    /// Starts the timer of a command that will be answered later. Its `words` are to be set.
+    #[inline]
+    pub fn start_timer(&mut self, called: CommandNames, stage: Stage) -> Box<CommandTimer> {
+        let at = self.skip();
+        let Some(mut timer) = self.spare_timers.pop() else {
+            return CommandTimer::since(at, called, stage, LoggedArgs::default());
+        };
+        (timer.called, timer.at, timer.ran, timer.stage) = (called, at, None, stage);
+        (timer.is_forbidden, timer.runs_here) = (false, Some(called[0]));
+        timer
+    }
+
+    #[inline]
+    pub(crate) fn recycle(&mut self, timer: Box<CommandTimer>) {
+        /// The words of a longer command would keep too much memory.
+        const REQUEST_MAX_BYTES: u64 = 1024;
+        if self.spare_timers.len() < SPARE_TIMERS_MAX && timer.words.request_bytes <= REQUEST_MAX_BYTES {
+            self.spare_timers.push(timer);
+        }
     }
 }
