@@ -51,7 +51,7 @@ fn every_flag_works() {
     let args = "--port 1 --bind 0.0.0.0 --data-dir /d --cores 2 --shards 4 --memory-budget 2GiB \
                 --appendfsync always --databases 3 --requirepass p --instance-mode classic \
                 --default-slot-num 8 --slot-hash crc32 --log-format json --loglevel debug \
-                --shard-aware-ports on --shard-aware-port-base 200 --maxclients 5 --timeout 6 \
+                --shard-aware-ports on --shard-aware-port-base 100 --maxclients 5 --timeout 6 \
                 --tcp-keepalive 7 --binlog-segment-bytes 1MiB --binlog-retention-bytes 2mb \
                 --binlog-retention-hours 8 --cold-threads 9 --pin-cpus 0,2-3 --restart-seconds 11";
     let config = load(&args.split_whitespace().collect::<Vec<_>>()).unwrap().config;
@@ -72,7 +72,7 @@ fn every_flag_works() {
         "log-format=json",
         "loglevel=debug",
         "shard-aware-ports=yes",
-        "shard-aware-port-base=200",
+        "shard-aware-port-base=100",
         "maxclients=5",
         "timeout=6",
         "tcp-keepalive=7",
@@ -85,7 +85,7 @@ fn every_flag_works() {
     ] {
         assert!(shown.iter().any(|line| line == expect), "{expect} not in {shown:?}");
     }
-    assert_eq!(config.core_port(1), Some(201));
+    assert_eq!(config.core_port(1), Some(101));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::store::families::Database;
 use crate::store::key::{Family, Key};
 use crate::store::lookup::uncached;
 use crate::store::stored::Stored;
+use haypile_base::limits::GARBAGE_MIN_STRING_BYTES;
 use rocksdb::{LiveFile, Range};
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use std::collections::BTreeSet;
 const SAMPLED_FLUSHES: u64 = 32;
 /// So many small files in a row are merged, since each takes a descriptor and memory.
 const SMALL_FILES_MAX: usize = 16;
-/// Enough for the references of the longest string.
-const SEARCHED_MAX_BYTES: usize = 4 << 20;
+/// Enough for the references of the longest string, behind as many elements in place as make a value large by themselves.
+const SEARCHED_MAX_BYTES: usize = GARBAGE_MIN_STRING_BYTES as usize + (4 << 20);
 
 /// In the order of their keys.
 pub(in crate::store) fn files(db: &Database) -> Result<Vec<LiveFile>, StoreError> {

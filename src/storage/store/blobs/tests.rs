@@ -265,6 +265,22 @@ fn the_blobs_of_a_deleted_string_are_measured_and_removed_without_a_survey() {
 }
 
 #[test]
+fn blobs_are_measured_also_behind_many_elements_in_place() {
+    const IN_PLACE: (u16, usize) = (1_500, 4_000);
+    let dir = tempfile::tempdir().unwrap();
+    let mut values = Values::in_blobs(dir.path());
+    let dead = DeadElements { incarnation: GENERATIONS[1], name: b"long"[..].into(), version: Version(1) };
+    let blob_bytes = values.test.store.files().element_bytes(&dead);
+    for at in 0..IN_PLACE.0 {
+        let sub = [&[0; 4][..], &at.to_be_bytes()].concat();
+        values.test.element(&ElementKey::new(GENERATIONS[1], b"long", Version(1), &sub), &random(IN_PLACE.1));
+    }
+    values.test.flush(2);
+    let least = blob_bytes + u64::from(IN_PLACE.0) * IN_PLACE.1 as u64 - 20_000;
+    assert!(blob_bytes > 500_000 && values.test.store.files().element_bytes(&dead) > least);
+}
+
+#[test]
 fn a_snapshot_keeps_its_blobs() {
     let dir = tempfile::tempdir().unwrap();
     let mut values = Values::in_blobs(dir.path());
