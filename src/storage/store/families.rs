@@ -18,6 +18,8 @@ pub(super) struct Database {
     handles: [OnceLock<Handle>; Family::ALL.len()],
     db: DB,
     pub lost: SharedLost,
+    /// As long as it has no more files, all of them are open.
+    pub all_open_upto: usize,
 }
 
 pub(super) struct Handle {
@@ -60,7 +62,7 @@ impl Database {
             Some(opened) => Handle { raw: opened.inner(), is_owned: false }.into(),
             None => OnceLock::new(),
         };
-        Database { handles: Family::ALL.map(handle), db, lost: SharedLost::new(lost) }
+        Database { handles: Family::ALL.map(handle), db, lost: SharedLost::new(lost), all_open_upto: 0 }
     }
 
     pub fn has(&self, family: Family) -> bool {

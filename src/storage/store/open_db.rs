@@ -112,8 +112,9 @@ impl OpenDb {
             SstBuilder::open(home.join(COPIES), Compressions { fresh, lasting, none }).map(Arc::new)
         };
         let sst_builder = sst_builder.map_or_else(new_builder, Ok)?;
-        let db = Arc::new(Database::new(db, lost));
-        opening.finish(&db)?;
+        let mut db = Database::new(db, lost);
+        opening.finish(&mut db)?;
+        let db = Arc::new(db);
         filter_state.open(&db);
         let usual_sizes = LevelSizes::of(options.memtable_target_bytes);
         let of_blobs = options::family_options(Family::Blob, options, shared, &filter_state);

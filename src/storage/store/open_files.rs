@@ -32,8 +32,9 @@ impl Opening {
     }
 
     /// Call it when RocksDB is open.
-    pub fn finish(self, db: &Database) -> Result<(), StoreError> {
+    pub fn finish(self, db: &mut Database) -> Result<(), StoreError> {
         let Opening::AtStart { open_max } = self else { return check_sizes(db) };
+        db.all_open_upto = open_max as usize / 2;
         // On a full disk the bound holds anyway. Only RocksDB's options file cannot be written, and it is never read.
         if let Err(error) = db.set_max_open_files(open_max) {
             tracing::warn!(dir = %db.path().display(), error, "RocksDB's options file is out of date");

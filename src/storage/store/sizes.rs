@@ -16,10 +16,11 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    /// RocksDB reads the properties of each file that is not open, and gives up at a damaged one. A sample does instead if
-    /// there are many files, or that fails.
+    /// RocksDB holds its mutex while it goes through all files, reads those that are not open, and gives up at a damaged one.
+    /// So it is asked only about few files that are open, and otherwise a sample does.
     pub fn of(db: &Database, family: Family) -> Result<Sizes, StoreError> {
-        let are_few = count_files(db, family)? <= FILES_OPENED_AT_START_MAX;
+        let files = db.existing(Family::ALL).map(|of| count_files(db, of)).sum::<Result<usize, _>>()?;
+        let are_few = files <= db.all_open_upto.min(FILES_OPENED_AT_START_MAX);
         let exact = are_few.then(|| Sizes::of_all_files(db, family).ok()).flatten();
         exact.map_or_else(|| Sizes::of_sample(db, family), Ok)
     }
