@@ -1,6 +1,6 @@
 //! How many cores a node has, and their own ports.
 
-use super::{Config, machine, moved};
+use super::{ADMIN_PORT_OFFSET, Config, machine, moved};
 use crate::limits::cores::BUDGET_PER_CORE_MIN_BYTES;
 
 impl Config {
@@ -47,7 +47,7 @@ impl Config {
         if !self.shard_aware_ports {
             return Ok(());
         }
-        let last = self.port_of_core(self.cores - 1);
+        let last = self.first_core_port() + u32::from(self.cores) - 1;
         if last > u32::from(u16::MAX) {
             return Err(format!("shard_aware_ports: the last core's port would be {last}, above 65535"));
         }
@@ -74,23 +74,20 @@ impl Config {
         Ok(())
     }
 
+    /// Other nodes count on the cores' ports following each other. So those of very many cores begin behind the admin port.
     fn first_core_port(&self) -> u32 {
+        let meets_admin_port =
+            self.admin_port == 0 && !self.admin_bind.is_empty() && self.cores >= ADMIN_PORT_OFFSET;
         match self.shard_aware_port_base {
+            0 if meets_admin_port => u32::from(self.port) + u32::from(ADMIN_PORT_OFFSET) + 1,
             0 => u32::from(self.port) + 1,
             base => u32::from(base),
         }
     }
 
-    /// The cores' ports follow each other, but leave out the admin port.
-    fn port_of_core(&self, core: u16) -> u32 {
-        let ports = self.first_core_port()..=self.first_core_port() + u32::from(core);
-        let admin = self.admin_address().ok().flatten();
-        ports.end() + u32::from(admin.is_some_and(|admin| ports.contains(&admin.port().into())))
-    }
-
     /// A core's own port, if cores have such.
     pub fn core_port(&self, core: u16) -> Option<u16> {
-        let port = self.port_of_core(core);
+        let port = self.first_core_port() + u32::from(core);
         self.shard_aware_ports.then(|| port.try_into().expect("checked when the configuration was loaded"))
     }
 
@@ -111,10 +108,10 @@ mod tests {
     }
 
     #[test]
-    fn the_ports_of_many_cores_leave_out_the_admin_port() {
+    fn the_ports_of_many_cores_follow_each_other_and_avoid_the_admin_port() {
         let many = "--port 7000 --cluster-clients yes --cores 128 --memory-budget 1GiB";
         let ports = |args: &str| [0, 98, 99, 127].map(|core| load(args).unwrap().core_port(core).unwrap());
-        assert_eq!(ports(many), [7001, 7099, 7101, 7129]);
+        assert_eq!(ports(many), [7101, 7199, 7200, 7228]);
         assert_eq!(ports(&format!("{many} --admin-port 6000")), [7001, 7099, 7100, 7128]);
     }
 

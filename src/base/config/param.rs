@@ -155,7 +155,7 @@ pub static PARAMS: &[Param] = &[
         "Give each core its own additional port, so that clients can connect directly to the core that owns \
          a key."),
     row!(Network, shard_aware_port_base, "shard-aware-port-base", [], AtStart, integer(0, 65535),
-        "The port of core 0; the other cores use the ports after it. 0 means the port after `port`."),
+        "The port of core 0; the other cores use the ports after it. 0 means the port after `port`, or with 100 cores or more the one after the default admin port."),
     row!(Network, admin_bind, "admin-bind", [], AtStart, Kind::Text,
         "The address of the admin port, which serves the console, /metrics, /healthz and /readyz over HTTP. \
          Empty turns the admin port off."),
