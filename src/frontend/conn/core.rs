@@ -420,7 +420,7 @@ impl Core {
             || self.connections.awaits_output()
             || self.pubsub.holds_messages()
             || self.invalidations.any_behind()
-            || self.tasks.waits_for_time(self.owner.context.clock.monotonic_ms())
+            || self.tasks.waits_for_time(self.owner.context.clock.monotonic_ms(), self.node.cores)
             || self.owner.waits_for_time()
     }
 

@@ -2,6 +2,7 @@
 //! a task. Only hops, multi-shard transactions and blocked or forwarded commands are state machines instead.
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use haypile_base::limits::cores::idle_tick_ms;
 use haypile_io::runtime::doorbell::Doorbell;
 use slab::Slab;
 use std::cell::RefCell;
@@ -95,9 +96,9 @@ impl Tasks {
     }
 
     /// Whether a deadline would pass before the next tick of an idle core.
-    pub fn waits_for_time(&self, monotonic_ms: u64) -> bool {
-        const IDLE_TICK_MS: u64 = 100;
-        self.deadlines.first().is_some_and(|(first_ms, _)| *first_ms < monotonic_ms + IDLE_TICK_MS)
+    pub fn waits_for_time(&self, monotonic_ms: u64, cores: u16) -> bool {
+        let next_tick_ms = monotonic_ms + u64::from(idle_tick_ms(cores));
+        self.deadlines.first().is_some_and(|(first_ms, _)| *first_ms < next_tick_ms)
     }
 
     /// Whether there are none but the one that takes unprepared elements, which never ends.
