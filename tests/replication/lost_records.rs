@@ -1,12 +1,14 @@
 //! A primary that recovers lost records from a replica must get whole transactions of its own history, and nothing else.
 
 use haypile_tests::harness::{Options, Server, Value, haypile_binary};
+use haypile_tests::nodes::network::Network;
 use haypile_tests::nodes::power::{Files, files, log_dir, put_back};
 use haypile_tests::nodes::{assert_same, caught_up, eventually, pk, replicate};
 use haypile_tests::old::succeeds;
-use std::fs;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
+use std::{fs, io, thread};
 
 /// The logs of a node at a moment at which they are synced.
 pub struct OnDisk(Vec<(PathBuf, Files)>);
@@ -38,6 +40,13 @@ fn write_to_both(primary: &Server, commands: &[&str]) {
     let mut client = primary.client();
     commands.iter().for_each(|command| assert_eq!(client.ask(command), Value::ok()));
     assert_eq!(client.ask("WAIT 1 30000"), Value::Int(1));
+}
+
+fn wait_until_both_are_flushed(primary: &Server) {
+    let is_flushed = |line: &&str| line.contains("persisted_lsn=") && !line.contains("persisted_lsn=0,");
+    eventually("both shards are flushed", || {
+        primary.client().info_text().lines().filter(is_flushed).count() == 2
+    });
 }
 
 /// Promotes the replica. The old primary goes on writing.
@@ -103,10 +112,7 @@ fn sharded_nodes() -> (Server, Server) {
 fn a_primary_in_sharding_mode_recovers_from_a_replica_that_has_restarted_too() {
     let (mut primary, mut replica) = sharded_nodes();
     eventually("it knows that its copy is whole", || replica.data_dir().join("copied").exists());
-    let is_flushed = |line: &&str| line.contains("persisted_lsn=") && !line.contains("persisted_lsn=0,");
-    eventually("both shards are flushed", || {
-        primary.client().info_text().lines().filter(is_flushed).count() == 2
-    });
+    wait_until_both_are_flushed(&primary);
     let on_disk = OnDisk::of(&primary);
     write_to_both(&primary, &["MSET {low} second {red} second"]);
     on_disk.cut_power(&mut primary);
@@ -279,4 +285,57 @@ fn a_primary_on_an_older_copy_of_its_stopped_directory_gets_the_newer_writes_bac
     primary.restart();
     assert_eq!(after_recovery(&primary), ["second", "confirmed"]);
     assert_same(&replica, &primary);
+}
+
+/// Leads to `target`. Each connection waits for `before`, which is told its number.
+fn way_to(target: SocketAddr, mut before: impl FnMut(usize) + Send + 'static) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for (number, client) in listener.incoming().flatten().enumerate() {
+            before(number);
+            let server = TcpStream::connect(target).unwrap();
+            let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            for (mut from, mut to) in [back, (client, server)] {
+                // Either side may end the connection at any moment.
+                thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+        }
+    });
+    port
+}
+
+#[test]
+fn a_transaction_that_the_replica_applies_after_its_answer_is_recovered_whole() {
+    const PRIMARY: usize = 0;
+    const REPLICA: usize = 1;
+    let start = || Server::start(Options::shards(2).with(&["--binlog-segment-bytes", "1MiB"]));
+    let (mut primary, replica, network) = (start(), start(), Network::default());
+    let (held_up, mut reader) = (network.clone(), replica.client());
+    // The first connection asks for the positions, and the second fetches the records.
+    let announced = way_to(replica.address(), move |number| {
+        if number == 1 {
+            held_up.heal();
+            eventually("it applies the transaction", || reader.ask("GET {red}").said() == "late");
+        }
+    });
+    let relay = network.relay(PRIMARY, primary.address(), Some(REPLICA));
+    for command in [
+        format!("CONFIG SET replica-announce-port {announced}"),
+        format!("REPLICAOF 127.0.0.1 {}", relay.port()),
+    ] {
+        assert_eq!(replica.client().ask(&command), Value::ok());
+    }
+    write_to_both(&primary, &["MSET {low} first {red} first"]);
+    wait_until_both_are_flushed(&primary);
+    let on_disk = OnDisk::of(&primary);
+    write_to_both(&primary, &["SET {low} confirmed"]);
+    network.cut(PRIMARY, REPLICA);
+    let mut client = primary.client();
+    assert_eq!(client.ask("MSET {low} late {red} late"), Value::ok());
+    // Meanwhile the primary sends it.
+    assert_eq!(client.ask("WAIT 1 1000"), Value::Int(0));
+    on_disk.cut_power(&mut primary);
+    primary.restart();
+    assert_eq!(after_recovery(&primary), ["late", "late"]);
 }

@@ -11,6 +11,10 @@
 //!
 //! A replica has whole transactions, so this node takes all that a replica has more, or nothing. Only slots whose disk
 //! was given up take whatever there is.
+//!
+//! A replica may still be applying what it was sent before this start, and its shards answer at different moments. So a
+//! transaction can arrive without its part in slots that were not ahead yet. But the replica sends nothing of a
+//! transaction before it has logged all of it, and so it is asked again until it has nothing more.
 
 use super::asking::{ANSWER_WAIT, Answer, Asker};
 use crate::common::blocking::blocking;
@@ -39,6 +43,8 @@ use tokio::time::{Instant, sleep};
 /// How long to wait for unreachable replicas after a reboot, when the network may need a moment. Without a
 /// reboot each is asked once.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
+/// The most times that one replica is asked in a row. One that is still ahead then takes writes from elsewhere.
+const ROUNDS_MAX: usize = 16;
 /// How often it is checked whether everything has arrived, and whether a replica can be reached.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
@@ -65,12 +71,12 @@ impl Recovery<'_> {
         while !waiting.is_empty() {
             let mut failed = Vec::new();
             for replica in waiting {
-                let took = self.recover_from(&replica, &terms, &left).await;
+                let recovered = self.recover_from(&replica, &terms, &left, &mut taken).await;
                 if std::mem::replace(&mut offset, self.cores.offset()) != offset {
                     moved_at = Instant::now();
                 }
-                match took {
-                    Ok(some) => taken |= some,
+                match recovered {
+                    Ok(()) => {}
                     Err(_) if left.rebooted && moved_at.elapsed() < self.wait_limit(&replica).await => {
                         failed.push(replica)
                     }
@@ -180,26 +186,35 @@ impl Recovery<'_> {
         }
     }
 
-    /// Fetches the records that a replica has and this node lacks. Returns false if there are none.
-    async fn recover_from(&self, replica: &Peer, terms: &LastTerms, left: &Left) -> Result<bool, String> {
+    /// Fetches the records that a replica has and this node lacks. Sets `taken` if some may have come, also if it fails.
+    async fn recover_from(
+        &self,
+        replica: &Peer,
+        terms: &LastTerms,
+        left: &Left,
+        taken: &mut bool,
+    ) -> Result<(), String> {
         // In sharding mode a replica does not say whom it has followed, and a clean stop may have been for a failover.
         let may_be_sure = !left.stopped || self.cores.node.assigned().is_none();
-        let (theirs, takes_all) = match self.asker(left).about_records(replica).await? {
-            Some(mut answer) => {
-                answer.is_sure &= may_be_sure;
-                self.choose(&answer, terms).await
-            }
-            None => {
+        let mut takes_all = false;
+        for _ in 0..ROUNDS_MAX {
+            let Some(mut answer) = self.asker(left).about_records(replica).await? else {
                 tracing::info!(%replica, "it is no replica of this node any more");
-                (Vec::new(), false)
+                break;
+            };
+            answer.is_sure &= may_be_sure;
+            let (theirs, is_all) = self.choose(&answer, terms).await;
+            *taken |= !theirs.is_empty();
+            if !self.take(replica, &theirs).await? {
+                takes_all = is_all;
+                break;
             }
-        };
-        let took = self.take(replica, &theirs).await?;
+        }
         if !takes_all {
             tracing::info!(%replica, "what else it has may be another history, or a part of a transaction: it will drop that");
             self.replicas.listed.remove(replica).await;
         }
-        Ok(took)
+        Ok(())
     }
 
     /// The positions to catch up with, and whether the replica has nothing more than that.
