@@ -297,6 +297,12 @@ fn clients_leave_files_to_the_data() {
 }
 
 #[test]
+fn maxclients_may_exceed_three_quarters_of_many_descriptors() {
+    let options = Options { open_files: Some(17_000), ..Options::shards(1).with(&["--maxclients", "12800"]) };
+    assert_eq!(Server::start(options).client().ask("CONFIG GET maxclients").items()[1], Value::bulk("12800"));
+}
+
+#[test]
 fn a_second_server_on_the_directory_is_refused() {
     let mut server = server();
     let mut client = server.client();

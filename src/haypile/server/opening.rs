@@ -2,7 +2,8 @@
 
 use super::cpu_plan::CpuPlan;
 use super::datadir::{DataDir, Wanted, existing_identity};
-use super::{Purpose, damaged_logs, damaged_stores, open_files, placing};
+use super::open_files::Descriptors;
+use super::{Purpose, damaged_logs, damaged_stores, placing};
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
 use haypile_base::limits::{self, MemoryBudget};
@@ -75,10 +76,10 @@ pub(super) fn open_shards(
     (config, purpose): (&Config, Purpose),
     data: &DataDir,
     budget: &MemoryBudget,
-    (cpus, descriptors): (&CpuPlan, u64),
+    (cpus, descriptors): (&CpuPlan, Descriptors),
 ) -> Result<(SharedMemory, Vec<ShardPlan>), Fault> {
     let memory = shared_memory(budget.block_cache as usize, cpus)?
-        .with_open_files(open_files::of_each_shard(descriptors, data.identity.shards));
+        .with_open_files(descriptors.of_each_shard(data.identity.shards));
     let opening = Opening {
         disk: Arc::new(RealDisk),
         ledger: budget,

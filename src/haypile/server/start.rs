@@ -6,10 +6,11 @@
 use super::backend::Rings;
 use super::cpu_plan::CpuPlan;
 use super::datadir::DataDir;
+use super::open_files::Descriptors;
 use super::opening::{open_data, open_shards};
 use super::pools::Pools;
 use super::signals::{self, Starting, StopWait};
-use super::{Purpose, backend, databases, disk_bound, listen, open_files, placing, reserve, users};
+use super::{Purpose, backend, databases, disk_bound, listen, placing, reserve, users};
 use crate::adminport::{self, Attached, Cores, Facts, Hosts};
 use crate::cluster_backup::agent::Agent;
 use haypile_base::clock::Clock;
@@ -136,9 +137,8 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
     abort_on_panic();
     let starting = Starting::new()?;
     let started_ms = Clock::system().now_ms();
-    let open_files = open_files::raise_limit();
     let mut config = loaded.config;
-    open_files::bound_clients(&mut config, open_files);
+    let descriptors = Descriptors::raise_and_divide(&mut config);
     let cpus = CpuPlan::of(&config).map_err(|why| Fault::new("placing cores", why))?;
     let cores = config.cores;
     users::load(&config)?;
@@ -155,15 +155,15 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
     reaper::start().map_err(|error| Fault::new("starting the thread that frees memory", error))?;
     let listeners = listen::on_all(&config, cores)?;
     let admin = start_admin_port(&config)?;
-    let (memory, plans) = open_shards((&config, purpose), &data, &budget, (&cpus, open_files))?;
+    let (memory, plans) = open_shards((&config, purpose), &data, &budget, (&cpus, descriptors))?;
     let cluster = cluster(&config, &data)?;
     let own = cluster.as_ref().map(|(_, address)| address);
     let published = Arc::new(Published::with_disks(shard_count, data.disks.clone()));
     let common = Common {
         map: slot_map(&data, cores).assign(assignment(&config, &data, own)?).reached_at(own.cloned()),
-        shared: Arc::new(Shared::new(cores, open_files::below(open_files), log_level, cluster.is_some())),
+        shared: Arc::new(Shared::new(cores, descriptors.of_clients(), log_level, cluster.is_some())),
         node: node_shared((&config, purpose), cores, &published, &data)?,
-        rings: backend::rings(&config, &budget, open_files),
+        rings: backend::rings(&config, &budget, descriptors.limit),
         published,
         stable_lsns: Arc::new(StableLsns::new(shard_count)),
         overview: Arc::default(),
