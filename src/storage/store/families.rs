@@ -8,9 +8,10 @@ use super::key::Family;
 use super::sst_file::checked;
 use librocksdb_sys as ffi;
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
-use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, Options};
+use rocksdb::{AsColumnFamilyRef, AsRawPtr, DB, LiveFile, Options};
 use std::ffi::CString;
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 pub(super) struct Database {
@@ -73,6 +74,10 @@ impl Database {
     pub fn has_files(&self, family: Family) -> bool {
         let bytes = || self.property_int_value_cf(self.family(family), LIVE_SST_FILES_SIZE);
         self.has(family) && matches!(bytes(), Ok(Some(1..)))
+    }
+
+    pub fn path_of(&self, file: &LiveFile) -> PathBuf {
+        self.db.path().join(file.name.trim_start_matches('/'))
     }
 
     /// The `rocksdb` crate cannot change the options of a whole database.

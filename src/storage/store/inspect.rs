@@ -80,7 +80,7 @@ impl Inspected {
     /// Verifies the checksums of all blocks, also of those that RocksDB can do without.
     pub fn verify(&self) -> Result<(), StoreError> {
         for file in self.db.live_files().map_err(StoreError::of("listing the files"))? {
-            let path = self.db.path().join(file.name.trim_start_matches('/'));
+            let path = self.db.path_of(&file);
             let cause = |error| match error {
                 FileError::Damaged { .. } => format!("Corruption: {error} in {}", path.display()),
                 FileError::Unread(error) => format!("{}: {error}", path.display()),

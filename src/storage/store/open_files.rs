@@ -8,7 +8,7 @@ use super::StoreError;
 use super::damage::suspects;
 use super::families::Database;
 use haypile_base::limits::cores::FILES_OPENED_AT_START_MAX;
-use rocksdb::{DB, LiveFile, Options};
+use rocksdb::{LiveFile, Options};
 use std::fs;
 use std::path::Path;
 
@@ -44,10 +44,10 @@ impl Opening {
 }
 
 /// Finds the missing and the truncated files, with the words that RocksDB has for them when it opens a file.
-fn check_sizes(db: &DB) -> Result<(), StoreError> {
+fn check_sizes(db: &Database) -> Result<(), StoreError> {
     let live = || db.live_files().map_err(StoreError::of("listing the files"));
     let fault = |file: &LiveFile| {
-        let path = db.path().join(file.name.trim_start_matches('/'));
+        let path = db.path_of(file);
         match fs::metadata(&path) {
             Ok(found) if found.len() == file.size as u64 => None,
             Ok(_) => Some(format!("Corruption: Sst file size mismatch: {}", path.display())),

@@ -37,8 +37,8 @@ impl Sizes {
         for file in &files {
             let hits = (end + file.size) * SAMPLES / all_bytes - end * SAMPLES / all_bytes;
             end += file.size;
-            let path = || db.path().join(file.name.trim_start_matches('/'));
-            let Some(Ok(numbers)) = (hits > 0).then(|| read_properties(&path(), NAMES)) else { continue };
+            let read = || read_properties(&db.path_of(file), NAMES);
+            let Some(Ok(numbers)) = (hits > 0).then(read) else { continue };
             for (sum, number) in per_byte.iter_mut().zip(numbers) {
                 *sum += number as f64 / file.size as f64 * hits as f64;
             }
