@@ -31,7 +31,7 @@ pub fn lane_capacity(cores: usize) -> usize {
     (2 * LANE_CAPACITY / cores).clamp(16, LANE_CAPACITY)
 }
 
-/// The time between the ticks of an idle core. A large node ticks no more often in all than one of twelve cores.
+/// The time between the ticks of an idle core. It grows beyond twelve cores, so that a large idle node takes little CPU.
 pub fn idle_tick_ms(cores: u16) -> u32 {
     (100 * u32::from(cores) / 12).clamp(100, 500)
 }
