@@ -64,26 +64,31 @@ async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), 
         await_election(cluster).await;
         return Ok(());
     }
-    let (epoch, mut changes) =
-        (cluster.epoch(), vec![next_groups(cluster, helps).into_values().flatten().collect()]);
-    damage::hold_back(cluster, &mut changes);
-    let Some(changed) = changes.pop() else { return Ok(()) };
-    let slots = set::shown_all(&set::of(changed.keys().copied()));
     let ends: Vec<_> = match impairment {
         Impairment::FullDisk => {
             cluster.cores.all_states().await.map(|(shard, _, end)| (shard, end)).collect()
         }
         _ => Vec::new(),
     };
-    if let Err(why) = change_members(cluster, epoch, changed).await {
-        // A hand-over waits in vain for records that cannot be sent. They are not acknowledged, so an election may drop them.
-        if lasts(|| ends.iter().any(|(shard, end)| cluster.cores.published_upto(*shard) < *end)).await {
-            await_election(cluster).await;
+    let (epoch, mut changes) =
+        (cluster.epoch(), vec![next_groups(cluster, helps).into_values().flatten().collect()]);
+    damage::hold_back(cluster, &mut changes);
+    let mut result = Ok(());
+    if let Some(changed) = changes.pop() {
+        let slots = set::shown_all(&set::of(changed.keys().copied()));
+        result = change_members(cluster, epoch, changed).await;
+        if result.is_ok() {
+            tracing::warn!(slots, "this node {impairment}: other nodes have taken its slots");
+            return result;
         }
-        return Err(why);
     }
-    tracing::warn!(slots, "this node {impairment}: other nodes have taken its slots");
-    Ok(())
+    // A hand-over waits in vain for records that cannot be sent, and so does each new link, without which no replica
+    // counts as caught up. These records are not acknowledged, so an election may drop them.
+    let is_unwritten = || ends.iter().any(|(shard, end)| cluster.cores.published_upto(*shard) < *end);
+    if has_successor(cluster, helps) && lasts(is_unwritten).await {
+        await_election(cluster).await;
+    }
+    result
 }
 
 /// Whether another node may lead any of the slots that the map gives to this one.
