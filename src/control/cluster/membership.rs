@@ -204,9 +204,13 @@ pub fn is_nearly_caught_up(
     node: &str,
     (table, slots): (TableId, &SlotSet),
 ) -> bool {
-    let is_close = |of: &&AttachedReplica| is_link_of(of, node) && of.facts.behind <= BEHIND_MAX;
+    let is_close = |of: &&AttachedReplica| is_link_of(of, node) && !is_far_behind(of);
     let links: Vec<&AttachedReplica> = replicas.iter().filter(is_close).collect();
     slots.iter().all(|slot| links.iter().any(|of| of.has(table, *slot)))
+}
+
+pub fn is_far_behind(replica: &AttachedReplica) -> bool {
+    replica.facts.behind > BEHIND_MAX
 }
 
 /// Whether this is a live link of the node. A link from before its restart may still be listed.

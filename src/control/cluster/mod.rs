@@ -17,7 +17,8 @@
 //!    removes fulfilled placement requests. `balancing.rs` adds what the cluster moves without an operator.
 //! 5. On a primary, `membership.rs` pauses slots to change their members, and `hand_over.rs` writes the map
 //!    that gives them another primary. `shutdown.rs` does the same for all slots of a node that stops, and
-//!    `step_down.rs` for one that `health.rs` or `overload.rs` finds unable to serve.
+//!    `step_down.rs` for one that `health.rs` or `overload.rs` finds unable to serve. `unwritten_log.rs`
+//!    brings about an election where a full disk prevents even that.
 //! 6. When nothing else is going on, `shard_balance.rs` evens out the node's own cores.
 //!
 //! `shared/` keeps functions, scripts and users the same on all nodes. `failed_disk.rs` goes on after a disk has failed.
@@ -53,6 +54,7 @@ mod shared;
 mod shutdown;
 pub(crate) mod state_file;
 mod step_down;
+mod unwritten_log;
 mod votes;
 
 use crate::common::cores::Cores;

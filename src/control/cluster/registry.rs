@@ -6,7 +6,7 @@ use super::manager::{self, Manager};
 use super::{
     Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks, full_syncs,
     health, heartbeats, lapses, membership, overload, overview, restart, shard_balance, shared, step_down,
-    votes,
+    unwritten_log, votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -72,6 +72,7 @@ pub async fn run(cluster: Rc<Cluster>) {
     tokio::task::spawn_local(overload::run(cluster.clone()));
     tokio::task::spawn_local(lapses::run(cluster.clone()));
     tokio::task::spawn_local(step_down::run(cluster.clone()));
+    tokio::task::spawn_local(unwritten_log::run(cluster.clone()));
     let cores = cluster.cores.clone();
     tokio::task::spawn_local(async move { cores.openings.keep().await });
     let (mut changed, mut failing) = (cluster.changed.subscribe(), None::<String>);

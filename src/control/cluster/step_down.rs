@@ -7,7 +7,7 @@ use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet};
 use haypile_cluster::health::{Health, Impairment, stalls_more};
 use haypile_cluster::layout::collector;
-use haypile_cluster::map::{ChangedGroups, Map, ReplicaGroup};
+use haypile_cluster::map::{ChangedGroups, ReplicaGroup};
 use haypile_cluster::member::Heartbeat;
 use haypile_cluster::overload::does_better;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,14 +15,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const CHECK_EVERY: Duration = Duration::from_millis(500);
+pub const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A node that stalls may run only for a moment at a time, so it cannot wait long before it tries again.
-const RETRY: Duration = Duration::from_millis(30);
+pub const RETRY: Duration = Duration::from_millis(30);
 /// Disks that fill at the same rate should all have said so by then, and a compaction may have made room.
-const FULL_FOR: Duration = Duration::from_secs(3);
-/// The node's own reserves of disk space have been released by then.
-const UNWRITTEN_FOR: Duration = Duration::from_secs(2);
-const ELECTION_WAIT: Duration = Duration::from_secs(10);
+pub const FULL_FOR: Duration = Duration::from_secs(3);
 
 /// Runs until the process ends.
 pub async fn run(cluster: Rc<Cluster>) {
@@ -48,84 +45,38 @@ pub async fn run(cluster: Rc<Cluster>) {
 }
 
 async fn hand_over(cluster: &Rc<Cluster>, impairment: Impairment) -> Result<(), String> {
-    let is_taking = || !cluster.taking.borrow().is_empty();
-    if cluster.roles.assigned().own().is_empty() && !is_taking() {
+    if cluster.roles.assigned().own().is_empty() {
         return Ok(());
     }
     let better = better_nodes(cluster, impairment).await;
-    // Where writes need a majority, another primary helps only if that is left.
-    let helps = |group: &ReplicaGroup, node: &str| {
-        better.contains(node)
-            && (cluster.is_async(group.table)
-                || group.has_majority(|voter| better.contains(voter) || !group.has(voter)))
-    };
-    // Without room for its opening records, this node does not become the primary that the map names.
-    if impairment == Impairment::FullDisk && has_successor(cluster, helps) && lasts(is_taking).await {
-        await_election(cluster).await;
-        return Ok(());
-    }
-    let ends: Vec<_> = match impairment {
-        Impairment::FullDisk => {
-            cluster.cores.all_states().await.map(|(shard, _, end)| (shard, end)).collect()
-        }
-        _ => Vec::new(),
-    };
-    let (epoch, mut changes) =
-        (cluster.epoch(), vec![next_groups(cluster, helps).into_values().flatten().collect()]);
+    let next = next_groups(cluster, |group, node| helps(cluster, &better, group, node));
+    let (epoch, mut changes) = (cluster.epoch(), vec![next.into_values().flatten().collect()]);
     damage::hold_back(cluster, &mut changes);
-    let mut result = Ok(());
-    if let Some(changed) = changes.pop() {
-        let slots = set::shown_all(&set::of(changed.keys().copied()));
-        result = change_members(cluster, epoch, changed).await;
-        if result.is_ok() {
-            tracing::warn!(slots, "this node {impairment}: other nodes have taken its slots");
-            return result;
-        }
-    }
-    // A hand-over waits in vain for records that cannot be sent, and so does each new link, without which no replica
-    // counts as caught up. These records are not acknowledged, so an election may drop them.
-    let is_unwritten = || ends.iter().any(|(shard, end)| cluster.cores.published_upto(*shard) < *end);
-    if has_successor(cluster, helps) && lasts(is_unwritten).await {
-        await_election(cluster).await;
-    }
-    result
+    let Some(changed) = changes.pop() else { return Ok(()) };
+    let slots = set::shown_all(&set::of(changed.keys().copied()));
+    change_members(cluster, epoch, changed).await?;
+    tracing::warn!(slots, "this node {impairment}: other nodes have taken its slots");
+    Ok(())
 }
 
-/// Whether another node may lead any of the slots that the map gives to this one.
-fn has_successor(cluster: &Cluster, may_lead: impl Fn(&ReplicaGroup, &str) -> bool) -> bool {
-    let stored = cluster.stored.borrow();
-    let mut own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
-    own.any(|(group, _)| group.members.iter().any(|node| may_lead(group, node)))
+/// Where writes need a majority, another primary helps only if that is left.
+pub fn helps(cluster: &Cluster, better: &BTreeSet<String>, group: &ReplicaGroup, node: &str) -> bool {
+    better.contains(node)
+        && (cluster.is_async(group.table)
+            || group.has_majority(|voter| better.contains(voter) || !group.has(voter)))
 }
 
-/// Whether the log stays held up, as this condition shows.
-async fn lasts(is_held_up: impl Fn() -> bool) -> bool {
-    let began = Instant::now();
-    while is_held_up() && began.elapsed() < UNWRITTEN_FOR {
-        sleep(RETRY).await;
-    }
-    is_held_up()
-}
-
-/// Sends no heartbeats until there is a newer map, so that the leases of this node expire.
-async fn await_election(cluster: &Cluster) {
-    tracing::warn!("a full disk keeps the log from being written: the others are to elect new primaries");
-    cluster.awaits_election.set(true);
-    let (began, epoch) = (Instant::now(), cluster.epoch());
-    while cluster.epoch() == epoch && began.elapsed() < ELECTION_WAIT {
-        sleep(RETRY).await;
-    }
-    cluster.awaits_election.set(false);
-    cluster.changed.send_replace(());
+/// The other nodes that are heard, and report no trouble.
+pub fn well_nodes(cluster: &Cluster) -> BTreeSet<String> {
+    let is_well = |said: &&Heartbeat| {
+        said.report.as_ref().is_some_and(|report| report.impairment().is_none() && report.failed_slots == 0)
+    };
+    cluster.member.borrow().heartbeats(boot_ms()).filter(is_well).map(|said| said.from.clone()).collect()
 }
 
 /// The nodes that do not suffer as this one does.
 async fn better_nodes(cluster: &Rc<Cluster>, impairment: Impairment) -> BTreeSet<String> {
-    let is_well = |said: &&Heartbeat| {
-        said.report.as_ref().is_some_and(|report| report.impairment().is_none() && report.failed_slots == 0)
-    };
-    let well =
-        cluster.member.borrow().heartbeats(boot_ms()).filter(is_well).map(|said| said.from.clone()).collect();
+    let well = well_nodes(cluster);
     if impairment == Impairment::FullDisk {
         return well;
     }
