@@ -87,8 +87,7 @@ impl Recovery<'_> {
                                 tracing::warn!(%replica, why, "not asked: the last writes are lost if only this replica has them")
                             }
                         }
-                        // The next start must not prefer its records to what is written from now on.
-                        self.replicas.listed.remove(&replica).await;
+                        self.forget(&replica, taken).await;
                     }
                 }
             }
@@ -196,25 +195,36 @@ impl Recovery<'_> {
     ) -> Result<(), String> {
         // In sharding mode a replica does not say whom it has followed, and a clean stop may have been for a failover.
         let may_be_sure = !left.stopped || self.cores.node.assigned().is_none();
-        let mut takes_all = false;
+        let (mut takes_all, mut has_taken_all) = (false, false);
         for _ in 0..ROUNDS_MAX {
             let Some(mut answer) = self.asker(left).about_records(replica).await? else {
                 tracing::info!(%replica, "it is no replica of this node any more");
                 break;
             };
-            answer.is_sure &= may_be_sure;
+            // What it has got since an answer of which all was taken continues that history.
+            answer.is_sure = answer.is_sure && may_be_sure || has_taken_all;
             let (theirs, is_all) = self.choose(&answer, terms).await;
             *taken |= !theirs.is_empty();
             if !self.take(replica, &theirs).await? {
                 takes_all = is_all;
                 break;
             }
+            has_taken_all = is_all;
         }
         if !takes_all {
             tracing::info!(%replica, "what else it has may be another history, or a part of a transaction: it will drop that");
-            self.replicas.listed.remove(replica).await;
+            self.forget(replica, *taken).await;
         }
         Ok(())
+    }
+
+    /// The next start must not prefer the replica's records to what is written from now on. So it could not fetch those
+    /// again that were `taken`.
+    async fn forget(&self, replica: &Peer, taken: bool) {
+        if taken {
+            self.cores.sync_logs().await;
+        }
+        self.replicas.listed.remove(replica).await;
     }
 
     /// The positions to catch up with, and whether the replica has nothing more than that.
