@@ -7,7 +7,7 @@ use haypile_base::config::Config;
 use haypile_base::limits::cores::OPEN_FILES_PER_SHARD_MIN;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What `maxclients` cannot take of the files' quarter.
+/// What `maxclients` cannot take of the files' quarter. Nor can it take the last sixteenth of the limit.
 const FOR_FILES_MIN: u64 = 4096;
 /// So many descriptors are taken before the first client connects.
 const TAKEN: u64 = 32;
@@ -33,8 +33,9 @@ impl Descriptors {
     }
 
     fn divide(limit: u64, maxclients: u32) -> Descriptors {
-        let left = limit.saturating_sub(u64::from(maxclients) + TAKEN);
-        Descriptors { limit, for_files: left.max(FOR_FILES_MIN).min(limit / 4) }
+        // Open files take low numbers too, so the clients get half of what is left.
+        let half = limit.saturating_sub(maxclients.into()) / 2;
+        Descriptors { limit, for_files: half.max(FOR_FILES_MIN).max(limit / 16).min(limit / 4) }
     }
 
     /// A client's descriptor must be below this.
@@ -55,7 +56,7 @@ impl Descriptors {
         if share < FEW {
             tracing::warn!(
                 "this process may have only {} files open, so reads from disk are slower once a shard has {} data \
-                 files: see `ulimit -n`",
+                 files: see `ulimit -n` and `maxclients`",
                 self.limit,
                 share.max(OPEN_FILES_PER_SHARD_MIN)
             );
@@ -88,6 +89,7 @@ mod tests {
     #[test]
     fn many_clients_leave_the_files_some_thousands() {
         let most = |maxclients| Descriptors::divide(65_536, maxclients).clients_max();
-        assert_eq!([60_000, 65_000].map(most), [60_000, 65_536 - 4096 - 32]);
+        assert_eq!([60_000, 65_000].map(most), [65_536 - 4096 - 32; 2]);
+        assert_eq!(Descriptors::divide(1 << 20, u32::MAX).of_each_shard(32), 1536);
     }
 }
