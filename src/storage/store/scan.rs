@@ -376,13 +376,28 @@ impl<'d> View<'d> {
     /// All generations that have a row or an element here, including erased ones that have garbage left.
     /// Costs one seek each. Not for cache-only views: a miss is an error here.
     pub fn generations(&self) -> Result<Vec<Generation>, StoreError> {
+        self.generations_except(|_| false)
+    }
+
+    /// Internal: like `generations`, without the known ones. Those that follow each other cost one seek together.
+    #[doc(hidden)]
+    pub fn generations_except(
+        &self,
+        is_known: impl Fn(Generation) -> bool,
+    ) -> Result<Vec<Generation>, StoreError> {
+        let unknown_from = |mut generation: Generation| {
+            while is_known(generation) {
+                generation = generation.next();
+            }
+            generation
+        };
         let mut found = Vec::new();
         for family in self.db.existing(Family::OF_SLOTS) {
             let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), self.options());
-            iter.seek(prefix(Generation::FIRST));
+            iter.seek(prefix(unknown_from(Generation::FIRST)));
             while let Some((generation, _)) = key_behind_voids(&mut iter).and_then(split_row_key) {
-                found.push(generation);
-                iter.seek(prefix(generation.next()));
+                found.extend((!is_known(generation)).then_some(generation));
+                iter.seek(prefix(unknown_from(generation.next())));
             }
             iter.status().map_err(StoreError::of("looking for generations"))?;
         }

@@ -587,6 +587,9 @@ fn erasing_takes_one_generation() {
     let reader = filled.store.reader();
     let view = reader.view();
     assert_eq!(view.generations().unwrap(), [ONE, three]);
+    for (known, left) in [(&[ONE, TWO][..], &[three][..]), (&[three], &[ONE]), (&[ONE, three], &[])] {
+        assert_eq!(view.generations_except(|of| known.contains(&of)).unwrap(), left);
+    }
     assert_eq!(view.count_rows(ONE, 0).unwrap(), counted(502, 500, 0));
     assert_eq!(view.count_rows(TWO, 0).unwrap(), counted(0, 0, 0));
     assert_eq!(view.count_rows(three, 0).unwrap(), counted(502, 500, 0));

@@ -11,6 +11,7 @@ use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
 use haypile_storage::store::effects::Operation;
 use haypile_storage::store::{Ingested, Repairs, Store, StoreError, WriteError};
+use rustc_hash::FxHashSet;
 use std::sync::Arc;
 
 pub(super) type ReplayError = Box<dyn std::error::Error + Send + Sync>;
@@ -93,8 +94,10 @@ fn replace_damaged_files(data: &mut Data) -> Result<(), ReplayError> {
 
 /// Finds generations in the files that no slot uses: garbage that a crash or stop has left.
 pub(super) fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
-    let (used, known) = (data.slots.generations(), data.slots.garbage().to_vec());
-    let found = match data.store.reader().view().generations() {
+    let known: FxHashSet<_> =
+        data.slots.generations().into_iter().chain(data.slots.garbage().to_vec()).collect();
+    let found = match data.store.reader().view().generations_except(|generation| known.contains(&generation))
+    {
         // The file is about to be replaced. The garbage waits for the next start.
         Err(error) if error.is_damage() => return Ok(()),
         found => found?,
@@ -104,9 +107,7 @@ pub(super) fn find_garbage(data: &mut Data) -> Result<(), StoreError> {
             generation < data.slots.next_generation(),
             "no slot will get {generation:?}, which has data"
         );
-        if !used.contains(&generation) && !known.contains(&generation) {
-            data.slots.add_garbage(generation);
-        }
+        data.slots.add_garbage(generation);
     }
     Ok(())
 }
