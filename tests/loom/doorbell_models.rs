@@ -26,7 +26,7 @@ fn sender(bell: &Doorbell, messages: u64) -> (Arc<AtomicU64>, JoinHandle<()>) {
 }
 
 /// The writes to the eventfd since it was last read.
-fn wake_ups(bell: &Doorbell) -> u64 {
+pub fn wake_ups(bell: &Doorbell) -> u64 {
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", bell.raw_fd())).expect("it is open");
     let count = info.lines().find_map(|line| line.strip_prefix("eventfd-count:")).expect("it is an eventfd");
     u64::from_str_radix(count.trim(), 16).expect("it is a number")

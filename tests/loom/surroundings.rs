@@ -1,4 +1,4 @@
-//! The names that `published.rs` takes from elsewhere. Their crates would have to be built again, RocksDB included, and no
+//! The names that `published.rs` and `pool.rs` take from elsewhere. Their crates would have to be built again, RocksDB included, and no
 //! model depends on what they do.
 
 pub mod slot {
@@ -78,4 +78,14 @@ pub mod shard {
             }
         }
     }
+}
+
+pub mod affinity {
+    pub fn pin_current_thread(_: &[usize]) -> std::io::Result<()> {
+        unreachable!("no model pins a thread")
+    }
+}
+
+pub mod priority {
+    pub fn give_way(_: i32) {}
 }

@@ -21,5 +21,6 @@ pub mod ring;
 pub mod sleeper;
 pub mod supervisor;
 
-// `doorbell` takes its atomics from here, so that `tests/loom` can compile it with those of loom.
-use std::sync::atomic;
+// `doorbell` and `pool` take these from here, so that `tests/loom` can compile them with those of loom.
+use std::sync::{self, atomic};
+use std::thread;

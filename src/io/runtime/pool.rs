@@ -7,11 +7,12 @@
 use super::affinity::pin_current_thread;
 use super::doorbell::Doorbell;
 use super::priority::give_way;
+use super::sync::{Mutex, MutexGuard};
+use super::thread::{self, JoinHandle, Thread};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle, Thread};
+use std::sync::{Arc, PoisonError};
 
 pub type Job<R> = Box<dyn FnOnce() -> R + Send>;
 
