@@ -24,6 +24,7 @@ SCENARIOS = {
     "large": "rank and index in large sorted sets; reading and deleting a huge hash",
     "cores": "a node with two cores beside two nodes with one",
     "scaling": "throughput and CPU per operation from one core to all, as a chart",
+    "threads": "which thread would limit the writes of a large cluster",
     "fast-path": "what a fast path saves: a server with it beside one without",
     "beyond-memory": "latency, disk reads and restarts with more data than memory",
     "cold": "latency of a hot key while its core reads other keys from disk",
