@@ -76,6 +76,7 @@ named! {
     BlobBytes ("blob-bytes", 8..=2_000),
     FileBytes ("file-bytes", 16_384..=1_000_000),
     FilesOpen ("files-open", 20..=40),
+    ReplicaShortJobBytes ("replica-short-job-bytes", 1..=4_096),
 }
 
 named! {
@@ -135,6 +136,8 @@ named! {
     PatchAwaitsBase "patch-awaits-base",
     PatchFlushed "patch-flushed",
     BlobFlushed "blob-flushed",
+    RunApplied "run-applied",
+    LinkOnWorker "link-on-worker",
 }
 
 const OFF: u64 = u64::MAX;

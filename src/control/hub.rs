@@ -8,12 +8,11 @@ use crate::codis::sent;
 use crate::codis::state::Codis;
 use crate::common::cores::Cores;
 use crate::common::relay::Relay;
+use crate::common::workers::Workers;
 use crate::failover::coordinated::Failover;
 use crate::primary::context::{Offer, PrimaryContext};
 use crate::primary::replicas::Replicas;
 use crate::redis::to_redis::backlogs::Backlogs;
-use crate::replica::dropped::Dropped;
-use crate::replica::incomplete::IncompleteFile;
 use crate::replica::link::LinkContext;
 use crate::replica::links::Links;
 use crate::replica::upstream::Upstream;
@@ -65,14 +64,11 @@ pub struct Hub {
 }
 
 impl Hub {
-    pub fn new(cores: Cores, saves: Arc<Saves>) -> Hub {
+    pub fn new(cores: Cores, saves: Arc<Saves>, workers: Workers) -> Hub {
         let cores = Rc::new(cores);
         let relay = Rc::new(Relay::new(cores.clone()));
         let replicas = Rc::new(Replicas::new(cores.clone()));
-        let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
-        let incomplete = Rc::new(IncompleteFile::new(&cores.node.data_dir, cores.published.clone()));
-        let links = LinkContext { cores: cores.clone(), relay: relay.clone(), dropped, incomplete };
-        let links = Rc::new(Links::new(links));
+        let links = Rc::new(Links::new(LinkContext::new(cores.clone(), relay.clone(), workers.clone())));
         let upstream = Rc::new(Upstream::new(cores.clone(), links.clone(), sent::note_replicating));
         let changes = Rc::new(Changes::new(cores.clone(), replicas.clone()));
         let roles = || Rc::new(Roles::new(cores.clone(), changes.clone(), links.clone()));
@@ -84,6 +80,7 @@ impl Hub {
             cores: cores.clone(),
             relay: relay.clone(),
             replicas: replicas.clone(),
+            workers,
             offer: Box::new(OwnLinks {
                 published: cores.published.clone(),
                 incomplete: LatestCopy::default(),

@@ -3,7 +3,8 @@
 //!
 //! The protocols and decisions are state machines in `haypile-replication` and `haypile-cluster`. This crate
 //! connects them to sockets, logs, timers and shards. It does not know how a command runs. The thread runs
-//! tokio, so nothing on it may block for longer than it takes to read a cached page.
+//! tokio, so nothing on it may block for longer than it takes to read a cached page. Links leave all but
+//! small amounts of records to workers (`common/workers.rs`).
 //!
 //! # Modules
 //!
@@ -11,7 +12,7 @@
 //!
 //! | module | is for |
 //! |---|---|
-//! | `common` | what all others use: requests to the cores, log readers, sockets, latches |
+//! | `common` | what all others use: requests to the cores, log readers, sockets, latches, workers |
 //! | `full_sync` | reads snapshots of slots, once for several replicas |
 //! | `primary` | the links to replicas; WAIT, `consensus-level` and log retention |
 //! | `redis` | replication from a Redis, and to one |
@@ -50,10 +51,10 @@
 //!    RocksDB files, under a generation that no command reads yet. When the files are in place, an `Adopt`
 //!    record makes them the slot's data. Until the replica also has the rest of every transaction that a copy
 //!    has a part of (`primary/committed.rs`), its data counts as incomplete (`replica/incomplete.rs`).
-//! 4. **Stream.** Once a record is replicable, the primary reads it from the log (`common/log_reader.rs`) and
+//! 4. **Stream.** Once a record is replicable, the primary reads it from the log (`primary/link/logs.rs`) and
 //!    sends it at once. Under load, only records that clients wait for are sent at once, or a few together, and
 //!    only to as many replicas as must have them. All others are sent every few milliseconds (`primary/sending.rs`).
-//! 5. The replica splits each record into batches for its own shards, which log and apply them
+//! 5. The replica splits each record into batches for its own shards (`replica/link/receive.rs`), which log and apply them
 //!    (`replica/link/requests.rs`), as one transaction if they belong together. Then it acknowledges the record.
 //!    It saves its offset for the next start, because sentinels compare replicas by it
 //!    (`replica/saved_offset.rs`).
@@ -92,6 +93,8 @@
 //!
 //! **Replication**
 //! - No core waits for the replication thread (`common/cores.rs`).
+//! - A worker sends no record that was published after its link was last checked (`primary/link/logs.rs`,
+//!   `primary/log_tail.rs`).
 //! - A replica's offset is in its file before the primary learns of it, and is removed before any data that
 //!   it counts is dropped (`replica/link.rs`).
 //! - While a replica's data is incomplete, no client reads it, no replica is sent it, and it reaches no mark

@@ -1,10 +1,12 @@
 //! Starts the replication thread.
 //!
 //! The thread has its own lane beside those of the cores, like the admin port. It runs a single-threaded
-//! tokio runtime, so nothing on it may wait for a disk longer than it takes to read a cached page.
+//! tokio runtime, so nothing on it may wait for a disk longer than it takes to read a cached page. Its workers
+//! inherit its CPUs.
 
 use crate::common::cores::{Common, Cores};
 use crate::common::node::NodeInfo;
+use crate::common::workers::Workers;
 use crate::hub::Hub;
 use crate::serve;
 use haypile_base::config::Config;
@@ -68,10 +70,11 @@ impl Replicator {
     fn run(self, loaded: &Barrier) -> io::Result<()> {
         let Replicator { lanes, bell, doorbells, node, config, published, stable_lsns, status, .. } = self;
         let Replicator { saves, archive, shared, .. } = self;
+        let (workers, pool) = Workers::start(node.cores)?;
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_io().enable_time().build_local(LocalOptions::default())?;
         let common = Common { published, stable_lsns, shared, status };
-        let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves));
+        let hub = Rc::new(Hub::new(Cores::new(node, common, config, lanes, doorbells), saves, workers));
         if let Some(roles) = &hub.roles {
             // A primary that starts at the same time must not read in INFO that this node is no replica.
             roles.show();
@@ -82,6 +85,7 @@ impl Replicator {
         if disks.all().iter().any(|disk| disk.failure.is_some()) {
             // A job on a disk that hangs never ends.
             runtime.shutdown_background();
+            pool.shutdown_background();
         }
         served
     }

@@ -28,13 +28,14 @@
 //! 3. **Copy.** The primary sends such slots from a snapshot. The replica stores them under a generation that
 //!    no reader uses yet. When they are complete, an `Adopt` record makes them the slot's data
 //!    (`protocol/incoming.rs`).
-//! 4. **Stream.** The primary sends each record once it is replicable (`protocol/stream.rs`). The commit
+//! 4. **Stream.** The primary sends each record once it is replicable (`protocol/stream.rs`). Small records
+//!    that follow each other travel as one *run* (`protocol/read.rs`). The commit
 //!    record and the participant records of a multi-shard transaction travel as one message, if necessary
 //!    ahead of records that precede a participant record (`protocol/primary/pump.rs`). Where that is not
 //!    possible they are sent in pieces, and the replica holds the pieces back until it has all of them
 //!    (`protocol/primary/split_transactions.rs`).
 //! 5. **Apply.** The replica splits the record into one batch for each of its own shards
-//!    (`protocol/split.rs`). Each shard logs its batch with the primary's positions and makes it visible.
+//!    (`protocol/split.rs`); a run for one shard is passed on whole. Each shard logs its batch with the primary's positions and makes it visible.
 //!    Then the replica acknowledges the record. Batches that belong together are enclosed in a transaction of
 //!    the replica, which its own replicas are sent in pieces. If a shard lacks the base of a patch, the slot
 //!    is copied.

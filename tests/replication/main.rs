@@ -18,3 +18,4 @@ mod slot_cores;
 mod slot_moves;
 mod sorted_set_pages;
 mod tls_links;
+mod workers;

@@ -25,6 +25,16 @@ pub const CALLS_MAX_BYTES: usize = 64 << 10;
 /// The most timers that a core keeps for further commands.
 pub const SPARE_TIMERS_MAX: usize = 256;
 
+/// The replication thread itself handles less data than this at once, since waking a worker would cost as much.
+pub const REPLICA_SHORT_JOB_BYTES: usize = 16 << 10;
+/// A run of records ends once it has so many bytes. A core decodes a whole run in one turn.
+pub const REPLICA_RUN_BYTES: usize = 64 << 10;
+
+/// The threads that read, send and receive records for the replication thread.
+pub fn replication_workers(cores: usize) -> usize {
+    cores.div_ceil(3).clamp(1, 32)
+}
+
 /// The messages that fit a lane. All lanes to one core have about 2,000, or their memory would grow with the square of
 /// the cores.
 pub fn lane_capacity(cores: usize) -> usize {

@@ -221,6 +221,11 @@ impl LogCursor {
         self.reader.as_ref().is_some_and(|reader| reader.position() == from) && self.dir.is(&self.opened_in)
     }
 
+    /// Whether a large record is read in part, so that the next read may take long.
+    pub fn has_open_groups(&self) -> bool {
+        self.reader.as_ref().is_some_and(Reader::has_open_groups)
+    }
+
     /// Shows the records from `from` on, none after `published`, until they amount to about `bytes` bytes.
     pub fn read(
         &mut self,
@@ -228,6 +233,17 @@ impl LogCursor {
         bytes: usize,
         published: Lsn,
         mut show: impl FnMut(LogRecord),
+    ) -> Result<ReadEnd, LogError> {
+        self.scan(from, bytes, published, |record, bodies| show(owned(record, bodies)))
+    }
+
+    /// Like `read`, without copying the records. `show` also gets a buffer for `owned`.
+    pub fn scan(
+        &mut self,
+        from: Lsn,
+        bytes: usize,
+        published: Lsn,
+        mut show: impl FnMut(&Record<'_>, &mut BytesMut),
     ) -> Result<ReadEnd, LogError> {
         let gone = |error| match error {
             LogError::Gone(_) => Ok(ReadEnd::Gone),
@@ -257,20 +273,24 @@ impl LogCursor {
                 "only published records are read, in order"
             );
             upto = record.lsn;
-            self.bodies.extend_from_slice(record.body);
-            let record = LogRecord {
-                lsn: record.lsn,
-                time_ms: record.time_ms,
-                touches: SmallVec::from_slice(record.touches),
-                txn: record.txn.cloned(),
-                body: self.bodies.split().freeze(),
-            };
-            shown += record.memory_bytes();
-            show(record);
+            shown += LogRecord::HEAD_BYTES + record.body.len();
+            show(&record, &mut self.bodies);
         }
         invariant!(reader.position() == upto.next(), "the next read continues right after {upto:?}");
         self.reader = Some(reader);
         Ok(ReadEnd::UpTo(upto))
+    }
+}
+
+/// A copy of the record, with its body in `bodies`.
+pub fn owned(record: &Record<'_>, bodies: &mut BytesMut) -> LogRecord {
+    bodies.extend_from_slice(record.body);
+    LogRecord {
+        lsn: record.lsn,
+        time_ms: record.time_ms,
+        touches: SmallVec::from_slice(record.touches),
+        txn: record.txn.cloned(),
+        body: bodies.split().freeze(),
     }
 }
 

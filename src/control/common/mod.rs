@@ -1,5 +1,5 @@
 //! What all parts of the replication thread use: facts about the node, requests to the cores, log readers,
-//! sockets and latches. Nothing here knows why it is asked.
+//! sockets, latches and workers. Nothing here knows why it is asked.
 
 pub(crate) mod blocking;
 pub(crate) mod connections;
@@ -20,3 +20,4 @@ pub(crate) mod split_records;
 pub(crate) mod testing;
 pub(crate) mod whole_values;
 pub(crate) mod wire;
+pub(crate) mod workers;

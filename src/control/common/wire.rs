@@ -83,20 +83,39 @@ impl Wire {
 
     /// Reads what has arrived. False if there was nothing.
     pub fn read(&mut self) -> Result<bool, LinkError> {
-        match self.stream.try_read(&mut self.read) {
+        Ok(self.read_at_most(READ_BYTES)? > 0)
+    }
+
+    /// Returns how many bytes it has read.
+    pub fn read_at_most(&mut self, bytes: usize) -> Result<usize, LinkError> {
+        match self.stream.try_read(&mut self.read[..bytes.min(READ_BYTES)]) {
             Ok(0) => Err(LinkError::Closed),
             Ok(count) => {
                 self.decoder.feed(&self.read[..count]);
-                Ok(true)
+                Ok(count)
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
             Err(error) => Err(error.into()),
         }
     }
 
+    /// Reads until there is nothing more, or it has read about `max_bytes`.
+    pub fn read_all(&mut self, max_bytes: usize) -> Result<(), LinkError> {
+        for _ in 0..max_bytes.div_ceil(READ_BYTES) {
+            if !self.read()? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn undecoded_bytes(&self) -> usize {
+        self.decoder.pending_bytes()
+    }
+
     /// The next complete message that was read.
-    pub fn next(&mut self) -> Result<Option<Message>, LinkError> {
-        Ok(self.decoder.next_message()?)
+    pub fn next(&mut self) -> Result<Option<Message>, WireError> {
+        self.decoder.next_message()
     }
 
     /// Writes as much as the socket takes.

@@ -7,7 +7,6 @@ use haypile_base::slot::{ShardId, set};
 use haypile_base::{agreed, knobs};
 use haypile_replication::protocol::history::DroppedTail;
 use haypile_replication::protocol::position::{Position, SlotName};
-use haypile_replication::protocol::primary::LogRecord;
 use haypile_replication::protocol::rewind_keys::Rewind;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{BodyReader, BodyWriter, Operation, Origin, has_patches, origin};
@@ -102,15 +101,15 @@ impl Unacknowledged {
     }
 
     /// A link has read this record.
-    pub fn note(&mut self, cores: &Cores, shard: ShardId, record: &LogRecord) {
+    pub fn note(&mut self, cores: &Cores, shard: ShardId, (lsn, touches): (Lsn, &[Touch]), body: &Bytes) {
         let Some((seen, pending)) = self.0.get_mut(usize::from(shard.0)) else { return };
-        if record.lsn > *seen {
-            *seen = record.lsn;
-            log_record(&record.touches, &record.body);
+        if lsn > *seen {
+            *seen = lsn;
+            log_record(touches, body);
             // While a slot moves between shards, replicas are not sent its records in the target's log.
             let is_here = |touch: &&Touch| cores.node.map.borrow().shard_of(touch.slot) == shard;
-            let own = record.touches.iter().filter(is_here).filter(|touch| is_primary_of(cores, touch));
-            pending.extend(own.map(|touch| (record.lsn, *touch)));
+            let own = touches.iter().filter(is_here).filter(|touch| is_primary_of(cores, touch));
+            pending.extend(own.map(|touch| (lsn, *touch)));
             pending.drain(..pending.len().saturating_sub(PENDING_MAX));
         }
     }

@@ -3,6 +3,7 @@
 use super::replicas::Replicas;
 use crate::common::cores::Cores;
 use crate::common::relay::Relay;
+use crate::common::workers::Workers;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::TableSlots;
 use std::rc::Rc;
@@ -11,6 +12,7 @@ pub struct PrimaryContext {
     pub cores: Rc<Cores>,
     pub relay: Rc<Relay>,
     pub replicas: Rc<Replicas>,
+    pub workers: Workers,
     pub offer: Box<dyn Offer>,
 }
 

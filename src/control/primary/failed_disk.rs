@@ -4,8 +4,10 @@
 use crate::common::cores::Cores;
 use haypile_base::slot::ShardId;
 use haypile_replication::protocol::primary::LogRecord;
+use haypile_replication::protocol::read::Unsent;
 use haypile_replication::protocol::wire::Subscribe;
 use haypile_storage::binlog::Txn;
+use haypile_storage::disks::Disks;
 
 pub const REFUSAL: &str = "a disk of the primary has failed";
 
@@ -24,10 +26,11 @@ pub fn admit(cores: &Cores, subscribe: &mut Subscribe, is_capture: bool) -> Resu
 }
 
 /// Makes the records of multi-shard transactions stand alone, where the other records may never come.
-pub fn untie(cores: &Cores, shard: ShardId, records: &mut [LogRecord]) {
-    let disks = &cores.published.disks;
-    for LogRecord { lsn, txn, .. } in records.iter_mut().filter(|record| record.txn.is_some()) {
-        let is_in_doubt = disks.last_failure().covers(shard, lsn.0);
+pub fn untie(disks: &Disks, shard: ShardId, records: &mut [Unsent]) {
+    let last_failure = disks.last_failure();
+    for record in records {
+        let Unsent::Record(LogRecord { lsn, txn: txn @ Some(_), .. }) = record else { continue };
+        let is_in_doubt = last_failure.covers(shard, lsn.0);
         match txn {
             Some(Txn::Whole { participants }) => {
                 participants.retain(|of| !is_in_doubt && !disks.has_failed(of.shard))

@@ -11,6 +11,7 @@ use crate::common::cores::Answer;
 use crate::common::earlier_releases::EarlierReplica;
 use crate::common::log_reader::{self, LogCursor, ReadEnd};
 use crate::common::wire::{LinkError, Wire};
+use crate::common::workers::Lendable;
 use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
 use crate::full_sync::reader::Chunk;
 use crate::full_sync::shared_copy::Consumer;
@@ -18,7 +19,7 @@ use haypile_base::buggify;
 use haypile_base::clock::steady_ms;
 use haypile_base::invariant;
 use haypile_base::keyevent::Publication;
-use haypile_base::knobs::{self, Knob};
+use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -27,7 +28,7 @@ use haypile_commands::script::Libraries;
 use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnapshot, SlotPosition};
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
 use haypile_replication::protocol::position::SlotName;
-use haypile_replication::protocol::primary::{Action, Event, LogCheck, LogRecord, Primary, Settings, Stage};
+use haypile_replication::protocol::primary::{Action, Event, LogCheck, Primary, Settings, Stage};
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::{LogError, Lsn};
@@ -42,6 +43,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 mod ahead;
+mod logs;
 mod offers;
 mod patches;
 mod report;
@@ -85,11 +87,6 @@ pub fn attach(
     });
 }
 
-/// This many of the last records of a log are assumed to be in the page cache.
-const RECENT_RECORDS: u64 = 10_000;
-/// Capacity for at most this many records is allocated up front.
-const RECORDS_AT_ONCE: u64 = 512;
-
 /// The pieces of a copy.
 type Chunks = Consumer<Chunk>;
 
@@ -100,12 +97,9 @@ enum TaskResult {
     /// Whether the damaged slots of this shard can be sent by their keys.
     TriedRewinds(ShardId, Result<(), String>),
     Chunk(ShardId, Chunks, Option<Chunk>),
-    Read(ShardId, Box<LogCursor>, LogRead),
+    Read(logs::ReadDone),
     Committed(Vec<Lsn>),
 }
-
-/// Records of a log, and how reading them has ended.
-type LogRead = (Vec<LogRecord>, Result<ReadEnd, LogError>);
 
 /// A copy in progress.
 struct Copy {
@@ -124,9 +118,10 @@ struct Copy {
 struct ReplicaLink {
     context: Rc<PrimaryContext>,
     ticket: u64,
-    wire: Wire,
-    machine: Primary,
-    /// By shard. None while a thread is reading that log.
+    wire: Lendable<Wire>,
+    machine: Lendable<Primary>,
+    due: logs::Due,
+    /// By shard. None while that log is being read.
     logs: Vec<Option<Box<LogCursor>>>,
     published: Vec<Lsn>,
     /// Slots that are to be copied, until their shard's snapshot arrives.
@@ -184,8 +179,12 @@ impl ReplicaLink {
         let mut machine =
             Primary::new(settings, steady_ms()).with_split_records(context.cores.split_records.last());
         machine.set_earlier(context.cores.published.has_earlier_peers());
+        if extras.runs {
+            machine.send_runs();
+        }
         ReplicaLink {
-            machine,
+            machine: Lendable::new(machine),
+            due: logs::Due::default(),
             logs: node.logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect(),
             published: vec![Lsn::ZERO; shards],
             wanted: FxHashMap::default(),
@@ -217,7 +216,7 @@ impl ReplicaLink {
             sent_functions: None,
             context,
             ticket,
-            wire,
+            wire: Lendable::new(wire),
         }
     }
 
@@ -250,7 +249,7 @@ impl ReplicaLink {
                     self.offer_slots(self.machine.node());
                 }
                 // A message must not overtake the records before it.
-                messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(&messages),
+                messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(&messages).await?,
                 _ = tick.tick() => {
                     self.machine.set_timeout(self.context.cores.silence_max_ms());
                     self.machine.set_earlier(self.context.cores.published.has_earlier_peers());
@@ -258,8 +257,9 @@ impl ReplicaLink {
                     self.offer_healed_slots();
                 }
             }
+            self.send_records().await?;
             self.send_functions();
-            self.wire.flush()?;
+            self.flush().await?;
             if !self.is_listed && self.machine.has_joined_history() {
                 // List the replica before its acknowledgements count for a client in WAIT.
                 self.context.replicas.listed.add(replica_list::peer(&self.attached.facts)).await;
@@ -279,13 +279,15 @@ impl ReplicaLink {
     }
 
     /// Sends what clients have published, after what they wrote before.
-    fn relay(&mut self, messages: &[Publication]) {
+    async fn relay(&mut self, messages: &[Publication]) -> Result<(), LinkError> {
         self.check_logs();
+        self.send_records().await?;
         for message in messages {
             if self.takes_side_messages() && self.wire.unsent_bytes() < limits::RELAYED_BEHIND_MAX_BYTES {
                 self.wire.queue(&Message::Publish(message.clone()));
             }
         }
+        Ok(())
     }
 
     /// Sends the function libraries, if the replica does not have the current ones.
@@ -314,7 +316,10 @@ impl ReplicaLink {
             {
                 self.refuse(why.into());
             }
-            self.handle(Event::Received(message));
+            match message {
+                Message::Ack { .. } => self.due.acknowledgements.push(Event::Received(message)),
+                message => self.handle(Event::Received(message)),
+            }
         }
         Ok(())
     }
@@ -343,27 +348,32 @@ impl ReplicaLink {
         }
     }
 
+    /// Must be asked before each event for the state machine.
+    fn must_end(&mut self) -> bool {
+        if self.placed != self.context.cores.placements.count() {
+            // A link decides when it begins which shard's log has the records of a slot.
+            self.closed = Some("slots have moved between the shards of this node".into());
+        }
+        if buggify!(DropLink) {
+            Knob::DropLink.make_rarer();
+            self.closed = Some("HAYPILE_KNOBS has drop-link".into());
+        }
+        if self.failed.len() != self.context.cores.published.disks.failed_count() {
+            self.closed = Some("a disk of this node has failed".into());
+        }
+        if let Some(node) = self.machine.node().filter(|_| !self.attached.is_capture)
+            && self.context.offer.withholds(node, self.machine.slots().map(Arc::as_ref))
+        {
+            self.closed = Some("this node has begun a full sync".into());
+        }
+        self.closed.is_some()
+    }
+
     fn handle(&mut self, event: Event) {
         let mut events = vec![event];
         let mut actions = Vec::new();
         while let Some(event) = events.pop() {
-            if self.placed != self.context.cores.placements.count() {
-                // A link decides when it begins which shard's log has the records of a slot.
-                self.closed = Some("slots have moved between the shards of this node".into());
-            }
-            if buggify!(DropLink) {
-                Knob::DropLink.make_rarer();
-                self.closed = Some("HAYPILE_KNOBS has drop-link".into());
-            }
-            if self.failed.len() != self.context.cores.published.disks.failed_count() {
-                self.closed = Some("a disk of this node has failed".into());
-            }
-            if let Some(node) = self.machine.node().filter(|_| !self.attached.is_capture)
-                && self.context.offer.withholds(node, self.machine.slots().map(Arc::as_ref))
-            {
-                self.closed = Some("this node has begun a full sync".into());
-            }
-            if self.closed.is_some() {
+            if self.must_end() {
                 return;
             }
             self.machine.handle(event, &mut actions);
@@ -417,7 +427,7 @@ impl ReplicaLink {
                 self.prepare_copy(shard);
             }
             Action::CopyMore { shard } => self.read_chunk(shard),
-            Action::Read { shard, from, bytes } => self.read(shard, from, bytes, events),
+            Action::Read { shard, from, bytes } => self.request_read(shard, from, bytes),
             Action::KeepLog { shard, from } => {
                 self.attached.needs[usize::from(shard.0)] = Some(from);
                 self.noted_needs = false;
@@ -491,54 +501,6 @@ impl ReplicaLink {
         });
     }
 
-    fn read(&mut self, shard: ShardId, from: Lsn, bytes: usize, events: &mut Vec<Event>) {
-        let (at, published) = (usize::from(shard.0), self.published[usize::from(shard.0)]);
-        invariant!(
-            self.attached.needs[at].is_some_and(|kept| kept <= from),
-            "{from:?} is retained while it is read"
-        );
-        let mut records =
-            Vec::with_capacity(published.0.saturating_sub(from.0).min(RECORDS_AT_ONCE) as usize + 1);
-        let mut log = self.logs[at].take().expect("a log is read once at a time");
-        let mut tails = self.context.replicas.log_tails.borrow_mut();
-        let show = |record| records.push(record);
-        let cached = tails.as_mut().and_then(|tails| tails[at].read(from, bytes, published, &mut log, show));
-        drop(tails);
-        if let Some(end) = cached {
-            self.logs[at] = Some(log);
-            return self.has_read(shard, (records, end), events);
-        }
-        if log.is_at(from) && published.0.saturating_sub(from.0) <= RECENT_RECORDS {
-            let end = log.read(from, bytes, published, |record| records.push(record));
-            self.logs[at] = Some(log);
-            return self.has_read(shard, (records, end), events);
-        }
-        // Reading what is no longer in the page cache may take long, and this thread must keep sending
-        // heartbeats meanwhile.
-        let result_sender = self.result_sender.clone();
-        let read = move || {
-            let end = log.read(from, bytes, published, |record| records.push(record));
-            // The link may have ended.
-            let _ = result_sender.send(TaskResult::Read(shard, log, (records, end)));
-        };
-        drop(tokio::task::spawn_blocking(read));
-    }
-
-    fn has_read(&mut self, shard: ShardId, (mut records, end): LogRead, events: &mut Vec<Event>) {
-        if knobs::are_on() {
-            self.check_read(shard, &records);
-        }
-        failed_disk::untie(&self.context.cores, shard, &mut records);
-        if !records.is_empty() {
-            events.push(Event::Read { shard, records });
-        }
-        match end {
-            Ok(ReadEnd::UpTo(lsn)) => events.push(Event::ReadUpTo { shard, lsn }),
-            Ok(ReadEnd::Gone) => events.push(Event::Gone { shard }),
-            Err(error) => self.cannot_read(shard, &error),
-        }
-    }
-
     /// Ends the link. The next link will copy what this one could not read from the log.
     fn cannot_read(&mut self, shard: ShardId, error: &LogError) {
         self.context.cores.leave_segment(shard, error);
@@ -574,12 +536,7 @@ impl ReplicaLink {
             TaskResult::TriedRewinds(_, Err(why)) => self.refuse(why),
             TaskResult::Chunk(shard, chunks, chunk) => self.copied(shard, chunks, chunk),
             TaskResult::Committed(ends) => self.wire.queue(&self.first_beat.with_ends(ends)),
-            TaskResult::Read(shard, log, read) => {
-                self.logs[usize::from(shard.0)] = Some(log);
-                let mut events = Vec::new();
-                self.has_read(shard, read, &mut events);
-                events.into_iter().for_each(|event| self.handle(event));
-            }
+            TaskResult::Read(read) => self.due.done.push(read),
         }
     }
 

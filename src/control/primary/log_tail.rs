@@ -9,6 +9,10 @@ use haypile_base::limits;
 use haypile_replication::protocol::primary::LogRecord;
 use haypile_storage::binlog::{LogError, Lsn};
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+/// By shard. The workers of different links take turns at a tail, and the replication thread avoids one that is in use.
+pub type LogTails = Arc<[Mutex<LogTail>]>;
 
 /// The last records of a shard's log.
 pub struct LogTail {
@@ -35,6 +39,10 @@ impl LogTail {
         }
     }
 
+    pub fn has_open_groups(&self) -> bool {
+        self.log.has_open_groups()
+    }
+
     /// Like `LogCursor::read`. None if the records at `from` are not cached; the replica then reads them with
     /// its own cursor, `alone`. If that cursor is ahead of the cache, the cache takes it over. Seeking in a
     /// segment instead could take seconds on a busy machine, during which this node would seem dead.
@@ -44,7 +52,7 @@ impl LogTail {
         bytes: usize,
         published: Lsn,
         alone: &mut LogCursor,
-        mut show: impl FnMut(LogRecord),
+        mut show: impl FnMut(&LogRecord),
     ) -> Option<Result<ReadEnd, LogError>> {
         if from > self.upto.next() {
             if !alone.is_at(from) {
@@ -66,15 +74,16 @@ impl LogTail {
         {
             return Some(end);
         }
-        let (mut shown, mut upto) = (0, self.upto);
+        // Another link may have read further.
+        let (mut shown, mut upto) = (0, self.upto.min(published));
         let begin = self.records.partition_point(|record| record.lsn < from);
-        for record in self.records.range(begin..) {
+        for record in self.records.range(begin..).take_while(|record| record.lsn <= published) {
+            shown += record.memory_bytes();
+            show(record);
             if shown >= bytes {
+                upto = record.lsn;
                 break;
             }
-            shown += record.memory_bytes();
-            upto = record.lsn;
-            show(record.clone());
         }
         self.forget_old();
         self.check();
@@ -176,6 +185,7 @@ mod tests {
         assert_eq!(read(&mut tail, 3, 9, 5), Some((vec![3, 4, 5], 5)));
         assert_eq!(read(&mut tail, 6, 9, 5), Some((vec![], 5)), "no more is published");
         assert_eq!(read(&mut tail, 2, 2, 5), Some((vec![2, 3], 3)), "another one");
+        assert_eq!(read(&mut tail, 2, 9, 4), Some((vec![2, 3, 4], 4)), "it has not been told of more");
         assert_eq!(read(&mut tail, 4, 9, 6), Some((vec![4, 5], 5)), "what is there comes first");
         assert_eq!(read(&mut tail, 6, 9, 6), Some((vec![6], 6)));
         let mut from = 7;

@@ -4,7 +4,7 @@
 use super::attached::{AttachedReplica, AttachedReplicas};
 use super::audit::Unacknowledged;
 use super::for_backups::ForBackups;
-use super::log_tail::LogTail;
+use super::log_tail::{LogTail, LogTails};
 use super::log_times::LogTimes;
 use super::lost_slots::LostSlots;
 pub use super::quorum::ClusterCopies;
@@ -90,7 +90,7 @@ pub struct Replicas {
     held: Cell<Option<(ShardId, Lsn)>>,
     /// The cached tails of the logs, by shard. They exist from when a second replica attaches until the last
     /// has left, since a single replica would gain nothing from them.
-    pub log_tails: RefCell<Option<Vec<LogTail>>>,
+    pub log_tails: RefCell<Option<LogTails>>,
     /// Copies of shards that are being read for replicas.
     pub copies: SharedCopies,
     pub listed: ReplicaList,
@@ -187,7 +187,7 @@ impl Replicas {
         let online = attached.facts.online;
         let before = self.attached.borrow_mut().put(ticket, attached);
         if self.attached.borrow().len() > 1 {
-            let tails = || self.cores.node.logs.iter().map(|dir| LogTail::new(dir.clone())).collect();
+            let tails = || self.cores.node.logs.iter().map(|dir| LogTail::new(dir.clone()).into()).collect();
             self.log_tails.borrow_mut().get_or_insert_with(tails);
         }
         let has_changed = before.as_ref().is_none_or(|before| before.facts.online != online);

@@ -11,6 +11,7 @@ use crate::common::cores::{Answer, Cores, ShardState};
 use crate::common::latches::{Latches, MultiShardRecords};
 use crate::common::relay::Relay;
 use crate::common::wire::{LinkError, Wire};
+use crate::common::workers::{Lendable, Workers};
 use crate::redis::from_redis;
 use connect::{Attempt, Greeted, NoLink};
 use divergence::KnownPrimary;
@@ -20,13 +21,13 @@ use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_engine::scheduler::messages::{Replicate, Replicated, ShardBatch, SlotPosition};
+use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
 use haypile_io::peer::CONNECT_WAIT;
 use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
-use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
 use partition::Partition;
+use receive::Pending;
 use requests::{Queued, RewindRecords, ShardRequests};
 use side_messages::SideMessages;
 use std::cell::RefCell;
@@ -40,6 +41,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 mod connect;
 mod divergence;
 mod partition;
+mod receive;
 mod requests;
 mod side_messages;
 
@@ -71,18 +73,28 @@ enum Awaits {
 pub struct LinkContext {
     pub cores: Rc<Cores>,
     pub relay: Rc<Relay>,
+    pub workers: Workers,
     pub dropped: Arc<Dropped>,
     pub incomplete: Rc<IncompleteFile>,
+}
+
+impl LinkContext {
+    pub fn new(cores: Rc<Cores>, relay: Rc<Relay>, workers: Workers) -> LinkContext {
+        let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
+        let incomplete = Rc::new(IncompleteFile::new(&cores.node.data_dir, cores.published.clone()));
+        LinkContext { cores, relay, workers, dropped, incomplete }
+    }
 }
 
 /// The task that replicates from a primary.
 pub(super) struct PrimaryLink {
     cores: Rc<Cores>,
     relay: Rc<Relay>,
+    workers: Workers,
     dropped: Arc<Dropped>,
     incomplete: Rc<IncompleteFile>,
     facts: Rc<RefCell<PrimaryLinkStatus>>,
-    machine: Replica,
+    machine: Lendable<Replica>,
     /// Reused buffer for actions of the machine.
     actions: Vec<Action>,
     ticket: u64,
@@ -97,8 +109,7 @@ pub(super) struct PrimaryLink {
     requests: Vec<ShardRequests>,
     /// The number of replicated slots that had a record before this connection.
     slots_here: usize,
-    /// Shard batches that have not been sent to the shards yet, by shard.
-    batches: Vec<Vec<ShardBatch>>,
+    pending: Pending,
     shared_records: MultiShardRecords,
     /// Multi-shard records of a connection that has ended, until the shards have applied them.
     abandoned: MultiShardRecords,
@@ -127,7 +138,7 @@ impl PrimaryLink {
         named: bool,
         primaries: Primaries,
     ) -> PrimaryLink {
-        let LinkContext { cores, relay, dropped, incomplete } = context;
+        let LinkContext { cores, relay, workers, dropped, incomplete } = context;
         let node = &cores.node;
         let settings = Settings {
             own: node.identity(),
@@ -142,7 +153,7 @@ impl PrimaryLink {
         let PrimaryLinkStatus { host, port, .. } = facts.borrow().clone();
         PrimaryLink {
             saved_offset: is_replica.then(|| SavedOffset::new(&node.data_dir, host, port)),
-            machine: Replica::new(settings),
+            machine: Lendable::new(Replica::new(settings)),
             actions: Vec::new(),
             facts,
             ticket,
@@ -154,7 +165,7 @@ impl PrimaryLink {
             known_primary: KnownPrimary { named, ..KnownPrimary::default() },
             requests: (0..shards).map(|_| ShardRequests::default()).collect(),
             slots_here: 0,
-            batches: (0..shards).map(|_| Vec::new()).collect(),
+            pending: Pending::new(shards),
             shared_records: MultiShardRecords::Idle,
             unhindered_ms: steady_ms(),
             is_out_of_space: false,
@@ -167,6 +178,7 @@ impl PrimaryLink {
             primaries,
             cores,
             relay,
+            workers,
             dropped,
             incomplete,
         }
@@ -341,6 +353,16 @@ impl PrimaryLink {
         }
     }
 
+    /// Must be called before data changes. The offset is not forgotten as soon as another node answers at the address,
+    /// because that node may be rejected.
+    fn forget_offset_of_other(&mut self) {
+        if let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
+            && saved.is_of_other(&node)
+        {
+            self.forget_offset();
+        }
+    }
+
     /// Must be called before the offset is acknowledged to the primary.
     fn save_offset(&mut self) {
         if let Some(saved) = &mut self.saved_offset
@@ -350,42 +372,10 @@ impl PrimaryLink {
         }
     }
 
-    async fn take_messages(&mut self) {
-        if let Err(error) = self.read_messages().await {
-            self.lost(&error.to_string());
-        }
-    }
-
-    async fn read_messages(&mut self) -> Result<(), LinkError> {
-        let Some(wire) = &mut self.wire else { return Ok(()) };
-        if !wire.read()? {
-            return wire.flush();
-        }
-        self.handle(Event::Heard);
-        while let Some(wire) = &mut self.wire
-            && let Some(message) = wire.next()?
-        {
-            match message {
-                Message::Welcome { node, .. }
-                    if self.slots.as_ref().is_some_and(|slots| self.primaries.rule_out(&node, slots)) =>
-                {
-                    self.lost("another node has the address of the primary");
-                }
-                Message::CopyBegin { ref slots, .. } => match self.begin_copy(slots).await {
-                    Ok(()) => self.handle(Event::Received(message)),
-                    Err(why) => self.lost(&why),
-                },
-                Message::Functions { dump } => self.side_messages.take_functions(dump),
-                Message::Publish(message) => self.side_messages.take_publication(&self.machine, message),
-                message => self.handle(Event::Received(message)),
-            }
-        }
-        Ok(())
-    }
-
     /// Sends everything that the last batch of events has produced.
     fn end_batch(&mut self) {
-        self.machine.hold_marks(self.is_incomplete());
+        let is_incomplete = self.is_incomplete();
+        self.machine.hold_marks(is_incomplete);
         self.handle(Event::Idle);
         self.sync_if_whole();
         self.save_offset();
@@ -423,13 +413,8 @@ impl PrimaryLink {
     }
 
     fn perform(&mut self, action: Action) {
-        // The offset is not forgotten as soon as another node answers at the address, because that node may
-        // be rejected.
-        if matches!(action, Action::Apply { .. } | Action::Adopt { .. } | Action::Rewind { .. })
-            && let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
-            && saved.is_of_other(&node)
-        {
-            self.forget_offset();
+        if matches!(action, Action::Adopt { .. } | Action::Rewind { .. }) {
+            self.forget_offset_of_other();
         }
         if knobs::are_on() {
             self.check_action(&action);
@@ -443,7 +428,7 @@ impl PrimaryLink {
                     wire.queue(&message);
                 }
             }
-            Action::Apply { shard, portion: batch } => self.batches[usize::from(shard.0)].push(batch),
+            Action::Apply { .. } | Action::ApplyRun { .. } => unreachable!("`receive` takes all records"),
             Action::Copy { shard, table, slot, entries } => {
                 self.request(shard, Replicate::Copy { table, slot, entries });
             }
@@ -470,7 +455,7 @@ impl PrimaryLink {
         self.abandon();
         self.cores.end_route(self.ticket);
         (self.ticket, self.answers) = self.cores.route();
-        self.batches.iter_mut().for_each(Vec::clear);
+        self.pending.clear();
         self.abandoned = std::mem::take(&mut self.shared_records);
         self.requests.iter_mut().for_each(|of| *of = ShardRequests::default());
         self.cores.shards().for_each(|shard| self.cores.ask(self.ticket, shard, Replicate::State));

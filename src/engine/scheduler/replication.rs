@@ -180,6 +180,10 @@ impl ShardReplication {
             Replicate::Numbers => {
                 answer(local.shard.id, from, Replicated::Numbers(numbers::of(local)), context)
             }
+            Replicate::AppendRun(run) => match run.batches() {
+                Ok(batches) => self.take(from, Replicate::Append(batches), local, context),
+                Err(error) => self.refuse(local.shard.id, from, error.to_string(), context),
+            },
             Replicate::Append(batches) if local.shard.is_full() => self.join_waiting(from, batches),
             what => self.queue.push_back((from, what)),
         }
@@ -390,6 +394,7 @@ impl ShardReplication {
             | Replicate::Repair(_)
             | Replicate::Pause(_)
             | Replicate::Commit(_)
+            | Replicate::AppendRun(_)
             | Replicate::Numbers => unreachable!("`take` queues none of these"),
         }
         None

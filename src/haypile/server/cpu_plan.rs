@@ -9,8 +9,9 @@ use haypile_io::runtime::executor;
 use std::collections::BTreeMap;
 use std::{fmt, thread};
 
-/// With so many CPUs beside those of the cores, the replication thread gets one to itself.
-const OWN_REPLICATION_CPU_FROM: usize = 3;
+/// Replication gets one of so many CPUs beside those of the cores to itself, and at most one for so many cores.
+const SPARE_CPUS_PER_REPLICATION_CPU: usize = 3;
+const CORES_PER_REPLICATION_CPU: usize = 8;
 /// Where all CPUs have cores, so many of them also compact, or a quarter if that is more.
 const SHARING_COMPACTIONS_MIN: usize = 4;
 
@@ -19,8 +20,8 @@ pub struct CpuPlan {
     pub allowed: Vec<usize>,
     /// By core. None is pinned if there are more cores than CPUs: only tests do that.
     pub cores: Vec<Option<usize>>,
-    /// A CPU that only the replication thread uses, with the threads that it starts.
-    pub replication: Option<usize>,
+    /// The CPUs that only the replication thread uses, with its workers and the other threads that it starts.
+    pub replication: Vec<usize>,
     /// For RocksDB and the pools. The cores' CPUs if there are no others.
     pub background: Vec<usize>,
     /// How many CPUs the process can keep busy, which a quota may make fewer than `allowed`.
@@ -54,15 +55,16 @@ impl CpuPlan {
         let free = allowed.iter().copied().filter(is_free).collect();
         let mut choices = [if pinned.is_empty() { whole } else { Vec::new() }, free].into_iter();
         let mut background = choices.find(|cpus| !cpus.is_empty()).unwrap_or_else(|| allowed.clone());
-        let has_spare = background.len() >= OWN_REPLICATION_CPU_FROM && background.len() < allowed.len();
-        let replication = has_spare.then(|| background.remove(0));
+        let spare = if background.len() < allowed.len() { background.len() } else { 0 };
+        let own = (spare / SPARE_CPUS_PER_REPLICATION_CPU).min(count.div_ceil(CORES_PER_REPLICATION_CPU));
+        let replication = background.drain(..own).collect();
         background.sort_unstable();
         CpuPlan { usable: allowed.len(), allowed, cores, replication, background }
     }
 
-    /// The CPUs on which the replication thread may run. The kernel prefers the idle one.
+    /// The CPUs on which the replication thread and its workers may run. The kernel prefers the idle ones.
     pub fn of_replication(&self) -> Vec<usize> {
-        self.background.iter().copied().chain(self.replication).collect()
+        self.background.iter().chain(&self.replication).copied().collect()
     }
 
     /// How many compactions run at once as long as they keep up.
@@ -87,9 +89,9 @@ impl fmt::Display for CpuPlan {
             Some(cpus) => write!(f, "cores on CPUs {}", shown(cpus))?,
             None => write!(f, "cores on any CPU")?,
         }
-        match self.replication {
-            Some(cpu) => write!(f, "; replication on {cpu}; ")?,
-            None => write!(f, "; replication and ")?,
+        match self.replication.is_empty() {
+            false => write!(f, "; replication on {}; ", shown(self.replication.clone()))?,
+            true => write!(f, "; replication and ")?,
         }
         let (usual, most) = (self.compaction_threads(), self.compaction_threads_max());
         let background = shown(self.background.clone());
@@ -150,8 +152,8 @@ mod tests {
     fn the_background_gets_whole_physical_cores_on_both_sockets() {
         assert_eq!(
             on_two_sockets(24, &[]),
-            "cores on CPUs 0-5,8-13,16-21,24-29; replication on 6; background work on 7,14-15,22-23,30-31; \
-             compactions: 7 at once, 32 while behind"
+            "cores on CPUs 0-5,8-13,16-21,24-29; replication on 6,22; background work on 7,14-15,23,30-31; \
+             compactions: 6 at once, 32 while behind"
         );
     }
 

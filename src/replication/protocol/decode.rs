@@ -17,6 +17,7 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_engine::scheduler::messages::run::{Run, RunSlot};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::Entry;
 use haypile_storage::store::varint;
@@ -51,6 +52,12 @@ impl Decoder {
     /// Whether all received bytes have been decoded.
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty() && self.payloads.is_empty()
+    }
+
+    /// Internal: the bytes that were received and not decoded.
+    #[doc(hidden)]
+    pub fn pending_bytes(&self) -> usize {
+        self.buffer.len() + self.payloads.len()
     }
 
     /// The next complete message. After an error the decoder cannot be used any more.
@@ -147,6 +154,7 @@ fn message(payload: Bytes) -> Result<Message, WireError> {
         kind::COPY_END => Message::CopyEnd { stream: fields.stream()? },
         kind::STREAM_FROM => Message::StreamFrom { stream: fields.stream()?, next: fields.lsn()? },
         kind::RECORD => Message::Record(fields.record()?),
+        kind::RUN => Message::Run(fields.run()?),
         kind::MARK => Message::Mark { published: fields.list(Fields::lsn)? },
         kind::REACHED => Message::Reached { marks: fields.number()? },
         kind::TOGETHER => Message::Together { begin: fields.flag()? },
@@ -230,6 +238,18 @@ impl Fields {
             touches.push(Touch { table, slot, index, term });
         }
         Ok(Record { stream, lsn, parts, time_ms, touches, exact, body: self.rest() })
+    }
+
+    fn run(&mut self) -> Result<Run, WireError> {
+        let (stream, first, last) = (self.stream()?, self.lsn()?, self.lsn()?);
+        let mut size = || usize::try_from(self.number()?).map_err(|_| TOO_LARGE);
+        let (operations_max, body_max_bytes) = (size()?, size()?);
+        let slots = self.list(|fields| {
+            let ((table, slot), index, term) = (fields.slot()?, fields.number()?, fields.number()?);
+            let slot = RunSlot { first: Touch { table, slot, index, term }, more: fields.number()? };
+            if slot.last().index < NUMBERS_END { Ok(slot) } else { Err(TOO_LARGE) }
+        })?;
+        Ok(Run { stream, first, last, slots, operations_max, body_max_bytes, records: self.rest() })
     }
 
     /// Reads to the end of the message.
@@ -385,6 +405,19 @@ mod tests {
         )
     }
 
+    fn run() -> impl Strategy<Value = Message> {
+        let slot = (slot(), 0..NUMBERS_END / 2, 0..NUMBERS_END, 0..NUMBERS_END / 2).prop_map(
+            |((table, slot), index, term, more)| RunSlot { first: Touch { table, slot, index, term }, more },
+        );
+        let lsn = || (0..NUMBERS_END).prop_map(Lsn);
+        (any::<u16>(), lsn(), lsn(), vec(slot, 0..5), 0..99usize, 0..99_999usize, bytes(300)).prop_map(
+            |(stream, first, last, slots, operations_max, body_max_bytes, records)| {
+                let stream = ShardId(stream);
+                Message::Run(Run { stream, first, last, slots, operations_max, body_max_bytes, records })
+            },
+        )
+    }
+
     fn entries() -> impl Strategy<Value = Vec<Entry>> {
         let entry = (any::<bool>(), bytes(40), bytes(400));
         vec(entry.prop_map(|(element, key, value)| Entry { element, key, value }), 0..9)
@@ -464,7 +497,7 @@ mod tests {
         });
         let begin = (any::<u16>(), positions())
             .prop_map(|(stream, slots)| Message::CopyBegin { stream: ShardId(stream), slots });
-        prop_oneof![4 => small(), 1 => welcome, 1 => subscribe, 1 => begin, 1 => keys, 2 => rows(), 2 => record()]
+        prop_oneof![4 => small(), 1 => welcome, 1 => subscribe, 1 => begin, 1 => keys, 2 => rows(), 2 => record(), 2 => run()]
     }
 
     fn encoded(messages: &[Message]) -> Vec<u8> {

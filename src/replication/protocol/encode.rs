@@ -18,6 +18,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::entropy;
 use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_engine::scheduler::messages::run::{Run, RunSlot};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::varint;
 
@@ -49,6 +50,7 @@ pub(super) mod kind {
     pub const TOGETHER: u8 = 19;
     pub const MARK: u8 = 20;
     pub const REACHED: u8 = 21;
+    pub const RUN: u8 = 22;
 }
 
 /// Flags of a record.
@@ -271,6 +273,7 @@ impl Fields<'_> {
                 self.kind(kind::STREAM_FROM).stream(*stream).lsn(*next);
             }
             Message::Record(record) => return Some(self.kind(kind::RECORD).record(record)),
+            Message::Run(run) => return Some(self.kind(kind::RUN).run(run)),
             Message::Together { begin } => self.kind(kind::TOGETHER).0.push(u8::from(*begin)),
             Message::Upto { stream, lsn } => {
                 self.kind(kind::UPTO).stream(*stream).lsn(*lsn);
@@ -351,6 +354,16 @@ impl Fields<'_> {
             self.slot(*table, *slot).number(*index).number(*term);
         }
         record.body.clone()
+    }
+
+    fn run(&mut self, run: &Run) -> Bytes {
+        self.stream(run.stream).lsn(run.first).lsn(run.last);
+        self.number(run.operations_max as u64).number(run.body_max_bytes as u64);
+        self.number(run.slots.len() as u64);
+        for RunSlot { first, more } in &run.slots {
+            self.slot(first.table, first.slot).number(first.index).number(first.term).number(*more);
+        }
+        run.records.clone()
     }
 
     /// Runs of adjacent slots: the first slot, and how many follow it.

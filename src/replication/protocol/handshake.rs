@@ -57,6 +57,9 @@ pub struct Extras {
     /// Internal: see `TEMPORARY`.
     #[doc(hidden)]
     pub is_temporary: bool,
+    /// Internal: runs of records.
+    #[doc(hidden)]
+    pub runs: bool,
 }
 
 /// A Redis replica, or a program that acts as one, as it describes itself with REPLCONF, SYNC and PSYNC.
@@ -91,6 +94,7 @@ impl Extras {
             b"together" => self.together = true,
             b"pages" => self.pages = true,
             b"patches" => self.patches = true,
+            b"runs" => self.runs = true,
             word => self.is_temporary |= word == TEMPORARY.as_bytes(),
         }
     }

@@ -18,10 +18,13 @@ pub struct LogRecord {
 }
 
 impl LogRecord {
+    /// Internal: the approximate memory use without the body.
+    #[doc(hidden)]
+    pub const HEAD_BYTES: usize = 64;
+
     /// Approximate memory use.
     pub fn memory_bytes(&self) -> usize {
-        const HEAD_BYTES: usize = 64;
-        self.body.len() + HEAD_BYTES
+        self.body.len() + Self::HEAD_BYTES
     }
 }
 

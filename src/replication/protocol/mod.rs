@@ -4,8 +4,8 @@
 //! Read first what both sides share: `position` (the last record of a slot), `history` (the terms of a slot,
 //! and where the histories of two nodes fork), `openings` (how terms follow each other, beyond the log),
 //! `rewind_keys` (the keys that differ after a fork), `handshake` and `wire` (the messages, whose bytes are in
-//! `encode` and `decode`). The primary's side is `log_contents`, `plan`, `stream`, `diverged` and `primary`.
-//! The replica's side is `split`, `incoming` and `replica`. `status` is what INFO shows.
+//! `encode` and `decode`). The primary's side is `log_contents`, `read`, `plan`, `stream`, `diverged` and
+//! `primary`. The replica's side is `split`, `incoming` and `replica`. `status` is what INFO shows.
 //!
 //! Both state machines turn events into actions, deterministically. They know no sockets, files, clocks or
 //! cores: those belong to the control crate.
@@ -22,8 +22,11 @@ pub mod openings;
 mod plan;
 pub mod position;
 pub mod primary;
+#[doc(hidden)]
+pub mod read;
 pub mod replica;
 pub mod rewind_keys;
+mod sent_ahead;
 pub mod split;
 pub mod status;
 mod stream;

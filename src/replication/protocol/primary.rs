@@ -8,6 +8,7 @@ use super::handshake::Subscriber;
 use super::history::History;
 use super::openings::Openings;
 use super::position::{Position, SlotName};
+use super::read::{Collector, Read, Unsent};
 use super::rewind_keys::Rewind;
 use super::stream::{OutgoingCopy, Phase, Stream};
 use super::wire::{Identity, Message, Rows, SlotCounts, Subscribe};
@@ -22,7 +23,7 @@ use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
 use haypile_storage::binlog::Lsn;
 use marks::Marks;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use sent::Sent;
 use smallvec::SmallVec;
 use split_transactions::SplitTransactions;
@@ -110,6 +111,9 @@ pub enum Event {
     Assigned { here: TableSlots, offers: TableSlots, slot_counts: SlotCounts },
     /// Comes at least ten times a second. Milliseconds since the epoch.
     Tick { now_ms: u64 },
+    /// Internal: whole answers to the `Read` of several shards, each made with `Primary::collector`.
+    #[doc(hidden)]
+    Reads(Vec<Read>),
 }
 
 /// Output of the state machine. Actions are performed in order; answers may come at any later time.
@@ -192,8 +196,11 @@ pub struct Primary {
     openings: Arc<Openings>,
     /// The replica has asked for copies in place of records that it has.
     replaces_slots: bool,
+    takes_runs: bool,
     /// By shard.
     streams: Vec<Stream>,
+    /// All streams flow and have caught up, as they then do for good.
+    has_caught_up: bool,
     /// Of the streams that have not started.
     plans: BTreeMap<ShardId, ShardPlan>,
     /// The slots that the replica is sent. None: all.
@@ -224,13 +231,16 @@ pub struct Primary {
 impl Primary {
     /// A replica that has just connected.
     pub fn new(settings: Settings, now_ms: u64) -> Primary {
-        let stream = |shard| Stream::new(shard, settings.own.placement.clone());
+        let placement = Arc::new(settings.own.placement.clone());
+        let stream = |shard| Stream::new(shard, placement.clone());
         Primary {
             claims: FxHashMap::default(),
             rewinds: FxHashMap::default(),
             split_records: Arc::default(),
             openings: Arc::default(),
             streams: settings.own.placement.shards().map(stream).collect(),
+            takes_runs: false,
+            has_caught_up: false,
             plans: BTreeMap::new(),
             replaces_slots: false,
             slots: None,
@@ -276,6 +286,24 @@ impl Primary {
     #[doc(hidden)]
     pub fn send_no_patches(&mut self) {
         self.streams.iter_mut().for_each(|stream| stream.needs_whole_values = true);
+    }
+
+    /// Internal: the replica accepts runs, which are not compared with `Settings::message_max_bytes`.
+    #[doc(hidden)]
+    pub fn send_runs(&mut self) {
+        self.takes_runs = matches!(self.settings.peer, Subscriber::Node { .. });
+    }
+
+    /// Internal: collects the records for a `Read` of this shard.
+    #[doc(hidden)]
+    pub fn collector(&self, shard: ShardId) -> Collector {
+        self.streams[usize::from(shard.0)].collector(self.takes_runs)
+    }
+
+    /// Internal: the size of the records that were read and not sent. One event may send them all.
+    #[doc(hidden)]
+    pub fn held_bytes(&self) -> u64 {
+        self.streams.iter().map(Stream::held_bytes).sum()
     }
 
     /// Replaces the time in `Settings`.
@@ -325,8 +353,15 @@ impl Primary {
     fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Read { shard, records } => {
-                self.stream(shard).hold(records);
+                self.stream(shard).hold(records.into_iter().map(Unsent::Record).collect());
                 self.pump(shard, actions);
+            }
+            Event::Reads(reads) => {
+                for Read { shard, unsent, upto } in reads {
+                    self.stream(shard).hold(unsent);
+                    self.stream(shard).hold_end(upto);
+                }
+                self.pump_all(actions);
             }
             Event::ReadUpTo { shard, lsn } => {
                 self.stream(shard).hold_end(lsn);
@@ -469,10 +504,13 @@ impl Primary {
             Message::Subscribe(subscribe) if self.node.is_none() => self.subscribed(subscribe, actions),
             Message::Ack { stream, applied, durable } => {
                 let known = self.streams.get_mut(stream_of(stream));
+                let waited = known.as_ref().is_some_and(|of| of.awaits_window(self.settings.window_bytes));
                 if known.is_some_and(|stream| stream.acknowledge(applied, durable)) {
                     let told: SmallVec<[_; 32]> = self.streams.iter().map(Stream::told).collect();
                     self.streams.iter_mut().for_each(|stream| stream.count_acknowledged(&told, self.now_ms));
-                    self.pump(stream, actions);
+                    if waited {
+                        self.pump(stream, actions);
+                    }
                 } else {
                     self.close("it acknowledges records that it was not sent".into(), actions);
                 }
@@ -515,6 +553,7 @@ impl Primary {
         self.slots = subscribe.slots.map(|wanted| Arc::new(set::without(&wanted, &self.missing)));
         if let Some(slots) = &self.slots {
             self.claims.retain(|(table, slot), _| set::holds(slots, *table, *slot));
+            let slots: Arc<FxHashSet<SlotName>> = Arc::new(set::each(slots).collect());
             self.streams.iter_mut().for_each(|stream| stream.only(slots.clone()));
         }
         self.replaces_slots = self.claims.values().any(Option::is_none);

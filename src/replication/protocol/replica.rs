@@ -17,6 +17,7 @@ use haypile_base::limits::{REPLICA_HEARTBEAT_MS, REPLICA_PAUSE_MAX_MS, REPLICA_P
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
+use haypile_engine::scheduler::messages::run::Run;
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Entry;
@@ -133,6 +134,12 @@ pub enum Action {
     },
     /// Close the connection, or abort the attempt to connect.
     Disconnect,
+    /// Internal: like an `Apply` for each record of the run. None of them needs latches.
+    #[doc(hidden)]
+    ApplyRun {
+        shard: ShardId,
+        run: Run,
+    },
 }
 
 /// State of the machine.
@@ -280,9 +287,13 @@ impl Replica {
             invariant!(applied.0 < held.lsn, "record {} is not acknowledged while it is held back", held.lsn);
         }
         for action in actions {
-            let Action::Apply { shard, portion: batch } = action else { continue };
+            let (shard, touches) = match action {
+                Action::Apply { shard, portion: batch } => (shard, batch.touches.clone()),
+                Action::ApplyRun { shard, run } => (shard, run.slots.iter().map(|slot| slot.first).collect()),
+                _ => continue,
+            };
             invariant!(self.together.is_none(), "no record overtakes those that are held back");
-            for touch in &batch.touches {
+            for touch in &touches {
                 invariant!(
                     self.settings.own.placement.shard_of(touch.slot) == *shard,
                     "{touch:?} is applied by its own shard"

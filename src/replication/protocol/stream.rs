@@ -6,17 +6,20 @@ use super::diverged::DivergedSlot;
 use super::log_contents::LogRecord;
 use super::plan::CatchUp;
 use super::position::SlotName;
+use super::read::{Collector, Unsent, Wanted, window_bytes};
+use super::sent_ahead::SentAhead;
 use super::wire::Record;
 use bytes::Bytes;
 use haypile_base::invariant;
 use haypile_base::limits::{REPLICA_COPY_AHEAD, REPLICA_READ_AHEAD_BYTES};
 use haypile_base::slot::ShardId;
-use haypile_base::slot::set::{self, TableSlots};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
+use haypile_engine::scheduler::messages::run::Run;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{Origin, has_patches, origin};
+use rustc_hash::FxHashSet;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,9 +27,6 @@ use std::sync::Arc;
 /// Sent records are accounted for in groups of at least so many bytes. A group's bytes are freed when its
 /// last record is acknowledged.
 const STEP_BYTES: u64 = 64 << 10;
-/// Approximate size of a record on the wire, without touches and body; and of a touch.
-const RECORD_BYTES: usize = 32;
-const TOUCH_BYTES: usize = 20;
 
 /// How far a replica is behind on one stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,11 +101,7 @@ impl OutgoingCopy {
 /// One shard's log on its way to the replica.
 pub(super) struct Stream {
     pub shard: ShardId,
-    /// After a slot has moved, the logs of two shards hold records of it. They are sent from the log of the
-    /// shard on which it lies now.
-    placement: Placement,
-    /// Only records of these slots are sent. None: all.
-    slots: Option<Arc<TableSlots>>,
+    wanted: Wanted,
     /// The replica could lose unprepared elements, so their slots are copied instead.
     pub is_to_earlier: bool,
     /// The replica cannot apply patches, so their slots are copied instead.
@@ -127,14 +123,11 @@ pub(super) struct Stream {
     reading: bool,
     /// The next read begins here.
     read_from: Lsn,
-    held: VecDeque<LogRecord>,
+    held: VecDeque<Unsent>,
     held_bytes: u64,
     /// The last finished read has delivered all records up to this LSN.
     held_upto: Option<Lsn>,
-    /// Participant records that were sent out of order: their LSN, then the stream and LSN of their commit
-    /// record. The replica does not see them on this stream, so its acknowledgement here counts only once it
-    /// has acknowledged the commit record.
-    sent_ahead: Vec<(Lsn, ShardId, Lsn)>,
+    sent_ahead: SentAhead,
     /// The replica knows of everything up to this LSN, and may acknowledge it.
     announced: Lsn,
     /// Groups of records that are not acknowledged: last LSN, and bytes.
@@ -150,11 +143,10 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub fn new(shard: ShardId, placement: Placement) -> Stream {
+    pub fn new(shard: ShardId, placement: Arc<Placement>) -> Stream {
         Stream {
             shard,
-            placement,
-            slots: None,
+            wanted: Wanted { shard, placement, slots: None },
             is_to_earlier: false,
             needs_whole_values: false,
             phase: Phase::AwaitingPositions,
@@ -170,7 +162,7 @@ impl Stream {
             held: VecDeque::new(),
             held_bytes: 0,
             held_upto: None,
-            sent_ahead: Vec::new(),
+            sent_ahead: SentAhead::default(),
             announced: Lsn::ZERO,
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
@@ -192,16 +184,17 @@ impl Stream {
             self.reported_keep_from <= keep_from && keep_from <= next,
             "{shard:?} keeps its log for {next:?}, not only from {keep_from:?}"
         );
-        invariant!(self.front().is_none_or(|front| front.lsn >= next), "{shard:?} passes no unsent record");
+        invariant!(self.front().is_none_or(|front| front.lsn() >= next), "{shard:?} passes no unsent record");
         invariant!(
-            self.held.len() > SUMMED_MAX || self.held_bytes == self.held.iter().map(held_bytes).sum::<u64>(),
+            self.held.len() > SUMMED_MAX
+                || self.held_bytes == self.held.iter().map(Unsent::size_bytes).sum::<u64>(),
             "{shard:?} knows the size of the records that it holds"
         );
         let in_window: u64 = self.unacknowledged.iter().map(|(_, bytes)| bytes).sum();
         invariant!(in_window == self.unacknowledged_bytes, "{shard:?} has {in_window} bytes in its window");
         invariant!(in_window == 0 || told.0 < announced, "an acknowledgement frees the window of {shard:?}");
         invariant!(
-            self.sent_ahead.iter().all(|(lsn, ..)| durable < *lsn),
+            self.sent_ahead.first().is_none_or(|lsn| durable < lsn),
             "a participant record of {shard:?} is durable only with its commit record"
         );
         invariant!(
@@ -217,8 +210,14 @@ impl Stream {
         }
     }
 
-    pub fn only(&mut self, slots: Arc<TableSlots>) {
-        self.slots = Some(slots);
+    pub fn only(&mut self, slots: Arc<FxHashSet<SlotName>>) {
+        self.wanted.slots = Some(slots);
+    }
+
+    /// For the next read. While the replica catches up, each record is compared with what it has.
+    pub fn collector(&self, takes_runs: bool) -> Collector {
+        let makes_runs = takes_runs && !self.needs_whole_values && self.catch_up.is_none();
+        Collector::new(makes_runs.then(|| self.wanted.clone()), self.published)
     }
 
     pub fn is_flowing(&self) -> bool {
@@ -274,18 +273,32 @@ impl Stream {
         self.unacknowledged_bytes >= window_bytes
     }
 
+    /// Whether an acknowledgement could let it go on.
+    pub fn awaits_window(&self, window_bytes: u64) -> bool {
+        self.fills(window_bytes) || self.front().is_some() && !self.front_fits(window_bytes)
+    }
+
+    fn front_fits(&self, window_bytes: u64) -> bool {
+        let sent = self.unacknowledged_bytes;
+        self.front().is_some_and(|front| sent == 0 || sent.saturating_add(front.size_bytes()) <= window_bytes)
+    }
+
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
     /// Whether records are read while others wait to be sent.
     pub fn reads_ahead(&self) -> bool {
         self.held_bytes < REPLICA_READ_AHEAD_BYTES
     }
 
-    pub fn hold(&mut self, records: Vec<LogRecord>) {
+    pub fn hold(&mut self, records: Vec<Unsent>) {
         invariant!(
-            self.held.back().into_iter().chain(&records).is_sorted_by(|a, b| a.lsn < b.lsn),
+            self.held.back().into_iter().chain(&records).is_sorted_by(|a, b| a.lsn() < b.lsn()),
             "{:?} reads each record once, in order",
             self.shard
         );
-        self.held_bytes += records.iter().map(held_bytes).sum::<u64>();
+        self.held_bytes += records.iter().map(Unsent::size_bytes).sum::<u64>();
         self.held.extend(records);
     }
 
@@ -295,28 +308,24 @@ impl Stream {
 
     /// The index, among the records that were read, of the participant record of this commit record.
     pub fn find_participant(&self, coordinator: ShardId, commit_lsn: Lsn) -> Option<usize> {
-        let is_participant = |record: &LogRecord| match record.txn {
-            Some(Txn::Part { home: of, home_lsn, .. }) => (of, home_lsn) == (coordinator, commit_lsn),
-            _ => false,
-        };
-        self.held.iter().position(is_participant)
+        self.held.iter().position(|record| is_participant(record, coordinator, commit_lsn))
     }
 
-    /// Whether a participant record may be sent ahead of the records before it. None of them may concern its
-    /// slots, and all must have been written after `after`, while the transaction held its latches on this
-    /// shard.
-    pub fn may_overtake(&self, participant: usize, after: Lsn) -> bool {
-        let touches = &self.held[participant].touches;
+    /// Whether the participant record of this commit record was read, and may be sent ahead of the records before it.
+    /// None of them may concern its slots, and all must have been written after `after`, while the transaction held its
+    /// latches on this shard.
+    pub fn may_send_participant(&self, coordinator: ShardId, commit_lsn: Lsn, after: Lsn) -> bool {
+        let ends_search = |of: &Unsent| of.lsn() <= after || is_participant(of, coordinator, commit_lsn);
+        let Some(at) = self.held.iter().position(ends_search) else { return false };
+        let Unsent::Record(LogRecord { touches, .. }) = &self.held[at] else { return false };
         let slot = |touch: &Touch| (touch.table, touch.slot);
         let is_there = |of: &Touch| touches.binary_search_by_key(&slot(of), slot).is_ok();
-        self.held
-            .iter()
-            .take(participant)
-            .all(|record| record.lsn > after && !record.touches.iter().any(is_there))
+        is_participant(&self.held[at], coordinator, commit_lsn)
+            && !self.held.iter().take(at).any(|record| record.touches_any(is_there))
     }
 
-    /// The next record that was read and not sent.
-    pub fn front(&self) -> Option<&LogRecord> {
+    /// What was read and is to be sent next.
+    pub fn front(&self) -> Option<&Unsent> {
         self.held.front()
     }
 
@@ -328,8 +337,8 @@ impl Stream {
     /// The commit LSN of the first record that was read and is a participant record of this commit record, or of
     /// a later one.
     pub fn next_participant(&self, coordinator: ShardId, commit_lsn: Lsn) -> Option<Lsn> {
-        self.held.iter().find_map(|record| match record.txn {
-            Some(Txn::Part { home, home_lsn, .. }) if home == coordinator && home_lsn >= commit_lsn => {
+        self.held.iter().find_map(|record| match record.txn() {
+            Some(&Txn::Part { home, home_lsn, .. }) if home == coordinator && home_lsn >= commit_lsn => {
                 Some(home_lsn)
             }
             _ => None,
@@ -356,15 +365,8 @@ impl Stream {
         window_bytes: u64,
         with_participants: bool,
     ) -> Result<Option<Record>, Vec<DivergedSlot>> {
-        let fits = |front: &&LogRecord| {
-            let bytes = record_bytes(front.touches.len(), &front.body);
-            self.unacknowledged_bytes == 0 || self.unacknowledged_bytes.saturating_add(bytes) <= window_bytes
-        };
-        if self.held.front().filter(fits).is_none() {
-            return Ok(None);
-        }
-        let front = self.held.pop_front().expect("it is there");
-        self.held_bytes -= held_bytes(&front);
+        let Some(front) = self.pop(window_bytes) else { return Ok(None) };
+        let Unsent::Record(front) = front else { unreachable!("a run is taken by `step_run`") };
         let lsn = front.lsn;
         self.next = lsn.next();
         let record = self.lacking(front, with_participants)?;
@@ -374,6 +376,24 @@ impl Stream {
             self.catch_up = None;
         }
         Ok(Some(record))
+    }
+
+    /// Like `step`, if a run is next. The run then counts as sent.
+    pub fn step_run(&mut self, window_bytes: u64) -> Option<Run> {
+        let front = self.pop(window_bytes)?;
+        let bytes = front.size_bytes();
+        let Unsent::Run(run) = front else { unreachable!("a record is taken by `step`") };
+        invariant!(self.catch_up.is_none(), "{:?} sends runs only after it has caught up", self.shard);
+        self.next = run.last.next();
+        self.add_to_window(run.last, bytes);
+        Some(run)
+    }
+
+    fn pop(&mut self, window_bytes: u64) -> Option<Unsent> {
+        let fits = self.front_fits(window_bytes);
+        let front = self.held.pop_front_if(|_| fits)?;
+        self.held_bytes -= front.size_bytes();
+        Some(front)
     }
 
     /// Takes a participant record out of order, and leaves a placeholder that touches no slot.
@@ -386,22 +406,27 @@ impl Stream {
         coordinator: ShardId,
         commit_lsn: Lsn,
     ) -> Result<Record, Vec<DivergedSlot>> {
-        let held = &mut self.held[participant];
-        let (lsn, time_ms) = (held.lsn, held.time_ms);
-        let left = LogRecord { lsn, time_ms, touches: SmallVec::new(), txn: None, body: Bytes::new() };
-        let taken = std::mem::replace(held, left);
-        self.held_bytes = self.held_bytes + held_bytes(&self.held[participant]) - held_bytes(&taken);
-        self.sent_ahead.push((lsn, coordinator, commit_lsn));
+        let taken = self.change_participant(participant, |held| {
+            let (lsn, time_ms) = (held.lsn, held.time_ms);
+            let left = LogRecord { lsn, time_ms, touches: SmallVec::new(), txn: None, body: Bytes::new() };
+            std::mem::replace(held, left)
+        });
+        self.sent_ahead.add(taken.lsn, coordinator, commit_lsn);
         self.lacking(taken, false)
     }
 
     /// A participant record is about to be sent within its commit record. So that body decides whether the replica can
     /// read it.
     pub(super) fn replace_body(&mut self, participant: usize, body: &Bytes) {
-        let held = &mut self.held[participant];
-        self.held_bytes -= held_bytes(held);
-        held.body = body.clone();
-        self.held_bytes += held_bytes(held);
+        self.change_participant(participant, |held| held.body = body.clone());
+    }
+
+    fn change_participant<T>(&mut self, at: usize, change: impl FnOnce(&mut LogRecord) -> T) -> T {
+        self.held_bytes -= self.held[at].size_bytes();
+        let Unsent::Record(record) = &mut self.held[at] else { unreachable!("it is a participant record") };
+        let result = change(record);
+        self.held_bytes += self.held[at].size_bytes();
+        result
     }
 
     /// The record with only those touches that the replica lacks.
@@ -413,10 +438,7 @@ impl Stream {
             origin => origin == Some(Origin::COPY),
         };
         let all = touches.len();
-        touches.retain(|touch| self.placement.shard_of(touch.slot) == self.shard);
-        if let Some(slots) = &self.slots {
-            touches.retain(|touch| set::holds(slots, touch.table, touch.slot));
-        }
+        touches.retain(|touch| self.wanted.has(touch));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.keep_lacking(lsn, &mut touches, copied);
         } else if copied && !touches.is_empty() {
@@ -451,7 +473,10 @@ impl Stream {
     }
 
     pub fn note_sent(&mut self, record: &Record) {
-        let (lsn, bytes) = (record.lsn, record_bytes(record.touches.len(), &record.body));
+        self.add_to_window(record.lsn, window_bytes(record.touches.len(), &record.body));
+    }
+
+    fn add_to_window(&mut self, lsn: Lsn, bytes: u64) {
         self.note_announced(lsn);
         self.unacknowledged_bytes += bytes;
         match self.unacknowledged.back_mut() {
@@ -486,17 +511,7 @@ impl Stream {
 
     /// Counts what was acknowledged. `told`: the same of all streams.
     pub fn count_acknowledged(&mut self, told: &[(Lsn, Lsn)], now_ms: u64) {
-        let (mut applied, mut durable) = self.told;
-        self.sent_ahead.retain(|(lsn, coordinator, commit_lsn)| {
-            let (applied_there, durable_there) = told[usize::from(coordinator.0)];
-            if applied_there < *commit_lsn {
-                applied = applied.min(lsn.before());
-            }
-            if durable_there < *commit_lsn {
-                durable = durable.min(lsn.before());
-            }
-            durable_there < *commit_lsn
-        });
+        let (applied, durable) = self.sent_ahead.count(self.told, told);
         if (applied, durable) != (self.applied, self.durable) {
             invariant!(
                 applied >= self.applied && durable >= self.durable,
@@ -536,11 +551,6 @@ impl Stream {
     }
 }
 
-/// How much of the window a record takes.
-fn record_bytes(touches: usize, body: &[u8]) -> u64 {
-    (RECORD_BYTES + touches * TOUCH_BYTES + body.len()) as u64
-}
-
-fn held_bytes(record: &LogRecord) -> u64 {
-    record_bytes(record.touches.len(), &record.body)
+fn is_participant(record: &Unsent, coordinator: ShardId, commit_lsn: Lsn) -> bool {
+    matches!(record.txn(), Some(Txn::Part { home, home_lsn, .. }) if (*home, *home_lsn) == (coordinator, commit_lsn))
 }

@@ -12,6 +12,7 @@ use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_engine::scheduler::messages::run::Run;
 use haypile_storage::binlog::{Lsn, Touch};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -147,6 +148,9 @@ pub enum Message {
     },
     /// From the primary, if the replica accepts side messages: a pub/sub message.
     Publish(Publication),
+    /// Internal: from the primary, if the replica accepts it, in place of a `Record` for each of its records.
+    #[doc(hidden)]
+    Run(Run),
 }
 
 /// Entries of a slot in transit, compressed once for all replicas. `encode` makes them, and `decode` unpacks

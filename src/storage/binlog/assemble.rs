@@ -57,6 +57,10 @@ impl Assembler {
         !std::mem::take(&mut self.open).is_empty()
     }
 
+    pub fn has_open_groups(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Takes the next frame. Returns whether it completes a record; the error says what is inconsistent.
     pub fn feed(&mut self, frame: Frame<'_>) -> Result<bool, String> {
         let lsn = frame.header.lsn;

@@ -74,6 +74,12 @@ impl Reader {
         self.cursor.next.max(self.from)
     }
 
+    /// Internal: whether a large record is read in part, so that a single frame may complete it.
+    #[doc(hidden)]
+    pub fn has_open_groups(&self) -> bool {
+        self.records.has_open_groups()
+    }
+
     fn next_segment(&mut self) -> Result<(), LogError> {
         let first = self.cursor.next;
         let (file, header) = open_segment(&*self.disk, &self.dir, first, first)?;

@@ -2,12 +2,14 @@
 
 use super::ReplicaLink;
 use crate::primary::committed::FirstBeat;
+use bytes::Bytes;
 use haypile_base::clock::steady_ms;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::{invariant, knobs, limits};
-use haypile_replication::protocol::primary::{Lag, LogRecord, Stage};
-use haypile_storage::binlog::Lsn;
+use haypile_replication::protocol::primary::{Lag, Stage};
+use haypile_replication::protocol::read::Unsent;
+use haypile_storage::binlog::{Lsn, Touch};
 
 impl ReplicaLink {
     /// Reports the replica's state to `Replicas`, if it has changed.
@@ -92,12 +94,21 @@ impl ReplicaLink {
         }
     }
 
-    pub(super) fn check_read(&self, shard: ShardId, records: &[LogRecord]) {
+    pub(super) fn check_read(&self, shard: ShardId, unsent: &[Unsent]) {
         let (cores, replicas) = (&self.context.cores, &self.context.replicas);
         let upto = replicas.sendable_upto(shard);
-        for record in records {
-            invariant!(record.lsn <= upto, "{shard:?} is sent only up to {upto:?}, not {:?}", record.lsn);
-            replicas.unacknowledged.borrow_mut().note(cores, shard, record);
+        let note = |lsn: Lsn, touches: &[Touch], body: &Bytes| {
+            invariant!(lsn <= upto, "{shard:?} is sent only up to {upto:?}, not {lsn:?}");
+            replicas.unacknowledged.borrow_mut().note(cores, shard, (lsn, touches), body);
+        };
+        for next in unsent {
+            match next {
+                Unsent::Record(record) => note(record.lsn, &record.touches, &record.body),
+                Unsent::Run(run) => {
+                    let batches = run.batches().expect("this process has made the run");
+                    batches.iter().for_each(|batch| note(Lsn(batch.lsn), &batch.touches, &batch.body));
+                }
+            }
         }
     }
 }

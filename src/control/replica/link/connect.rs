@@ -50,9 +50,9 @@ pub(super) async fn request_replication(
     let mut words = vec!["HAYPILE-FOLLOW", &protocol, &own, ip, "together"];
     words.extend(wants_side_messages.then_some("news"));
     let newer: &[&str] = if cores.published.is_loading() {
-        &["pages", "patches", KEEPS_UNPREPARED, RECOVERS]
+        &["pages", "patches", "runs", KEEPS_UNPREPARED, RECOVERS]
     } else {
-        &["pages", "patches", KEEPS_UNPREPARED]
+        &["pages", "patches", "runs", KEEPS_UNPREPARED]
     };
     let mut said = primary.ask(&[&words[..], newer].concat()).await?;
     if said.as_ref().is_err_and(|why| why == "ERR syntax error") {

@@ -23,7 +23,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
 use haypile_base::sometimes;
 use haypile_engine::scheduler::incomplete::Incomplete;
-use haypile_engine::scheduler::messages::SlotPosition;
+use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_replication::protocol::history::Diverged;
 use haypile_replication::protocol::position::Positions;
 use haypile_replication::protocol::replica::{Action, Event};
@@ -107,15 +107,6 @@ impl PrimaryLink {
     pub(super) fn check_action(&self, action: &Action) {
         let is_loading = self.cores.published.is_loading();
         match action {
-            Action::Apply { portion: batch, .. } => {
-                for touch in &batch.touches {
-                    invariant!(
-                        !audit::is_primary_of(&self.cores, touch),
-                        "{touch:?} comes from the slot's only writer"
-                    );
-                }
-                audit::log_record(&batch.touches, &batch.body);
-            }
             Action::Adopt { .. } | Action::Rewind { .. } => {
                 invariant!(is_loading || self.is_incomplete(), "no client reads slots that are replaced");
                 let offset = self.saved_offset.as_ref().and_then(|saved| saved.offset());
@@ -129,6 +120,16 @@ impl PrimaryLink {
             }
             _ => {}
         }
+    }
+
+    pub(super) fn check_batch(&self, batch: &ShardBatch) {
+        for touch in &batch.touches {
+            invariant!(
+                !audit::is_primary_of(&self.cores, touch),
+                "{touch:?} comes from the slot's only writer"
+            );
+        }
+        audit::log_record(&batch.touches, &batch.body);
     }
 
     /// A full sync neither harms nor completes the slots that the primary does not offer.

@@ -9,6 +9,7 @@
 use super::{Awaits, PrimaryLink, TaskResult};
 use crate::common::cores::Cores;
 use crate::common::latches::{self, MultiShardRecords};
+use crate::common::workers::Workers;
 use crate::replica::rewind;
 use haypile_base::clock::steady_ms;
 use haypile_base::invariant;
@@ -56,7 +57,7 @@ impl PrimaryLink {
     pub(super) fn check_requests(&self) {
         match self.awaits {
             Awaits::Positions(_) => invariant!(
-                self.shared_records.is_idle() && self.batches.iter().all(Vec::is_empty),
+                self.shared_records.is_idle() && self.pending.is_empty(),
                 "no record is applied behind the request for positions"
             ),
             _ => invariant!(self.abandoned.is_idle(), "the latches of an earlier connection are released"),
@@ -72,25 +73,26 @@ impl PrimaryLink {
     /// the link ends, the rewinding shard must not lack what the others were sent.
     pub(super) fn pass_batches(&mut self) {
         let rewinds = self.requests.iter().any(|of| of.making.is_some());
-        if rewinds || !self.shared_records.is_idle() || self.batches.iter().all(Vec::is_empty) {
+        if rewinds || !self.shared_records.is_idle() || self.pending.is_empty() {
             return;
         }
         // Latching now would make readers of multi-shard records' keys wait for disk space, too.
         let published = &self.cores.published;
-        if published.any_full() && self.batches.iter().flatten().any(ShardBatch::needs_latches) {
+        if published.any_full() && self.pending.batches.iter().flatten().any(ShardBatch::needs_latches) {
             let needed = published.needed_though_full.get();
             let is_needed =
-                !needed.is_empty() && self.batches.iter().flatten().all(|of| of.is_within(&needed));
+                !needed.is_empty() && self.pending.batches.iter().flatten().all(|of| of.is_within(&needed));
             if self.is_out_of_space || !is_needed {
                 return;
             }
             self.unhindered_ms = steady_ms();
         }
-        if self.batches.iter().flatten().filter(|batch| batch.shared).nth(1).is_some() {
+        self.send_runs();
+        if self.pending.batches.iter().flatten().filter(|batch| batch.shared).nth(1).is_some() {
             return self.prepare();
         }
-        let names = latches::names(&self.batches);
-        let batches = self.batches.iter_mut().map(std::mem::take).collect();
+        let names = latches::names(&self.pending.batches);
+        let batches = self.pending.batches.iter_mut().map(std::mem::take).collect();
         if names.is_empty() {
             return self.send_batches(batches);
         }
@@ -99,10 +101,19 @@ impl PrimaryLink {
         self.spawn(async move { TaskResult::Latched(latches::latch(cores, number, names, true).await) });
     }
 
+    fn send_runs(&mut self) {
+        for (shard, runs) in (0..).map(ShardId).zip(&mut self.pending.runs) {
+            for run in runs.drain(..) {
+                sometimes!(RunApplied);
+                self.cores.ask(self.ticket, shard, Replicate::AppendRun(run.into()));
+            }
+        }
+    }
+
     fn prepare(&mut self) {
         let link = LinkId { core: self.cores.lane(), ticket: self.ticket };
         let (mut before, mut shares) =
-            (self.batches.iter_mut().map(std::mem::take).collect::<Vec<_>>(), Vec::new());
+            (self.pending.batches.iter_mut().map(std::mem::take).collect::<Vec<_>>(), Vec::new());
         for (shard, batches) in (0..).map(ShardId).zip(&mut before) {
             if let Some(first) = batches.iter().position(ShardBatch::needs_latches) {
                 let batches = batches.split_off(first).into();
@@ -128,7 +139,12 @@ impl PrimaryLink {
         unprepared.retain(|of| *of != shard);
         if unprepared.is_empty() {
             let (wanted, unwanted) = oneshot::channel();
-            let task = tokio::task::spawn_local(commit(self.cores.clone(), std::mem::take(shares), unwanted));
+            let task = tokio::task::spawn_local(commit(
+                self.cores.clone(),
+                self.workers.clone(),
+                std::mem::take(shares),
+                unwanted,
+            ));
             self.shared_records = MultiShardRecords::Committing { task, wanted: Some(wanted) };
         }
     }
@@ -137,7 +153,7 @@ impl PrimaryLink {
         self.shared_records = MultiShardRecords::Idle;
         if let Some((shard, why)) = refusal {
             // Later records build on the refused ones.
-            self.batches.iter_mut().for_each(Vec::clear);
+            self.pending.clear();
             self.refused(shard, why);
         }
     }
@@ -231,12 +247,22 @@ pub(super) async fn commit_ended(records: &mut MultiShardRecords) -> Refusal {
     }
 }
 
-async fn commit(cores: Rc<Cores>, mut shares: Vec<Share>, unwanted: oneshot::Receiver<()>) -> Refusal {
+async fn commit(
+    cores: Rc<Cores>,
+    workers: Workers,
+    mut shares: Vec<Share>,
+    unwanted: oneshot::Receiver<()>,
+) -> Refusal {
     invariant!(shares.is_sorted_by(|a, b| a.shard < b.shard), "the lowest shard logs the commit record");
     let (ticket, mut answers) = cores.route();
     shares.iter_mut().for_each(|share| share.driver.ticket = ticket);
-    let (body, coordinator, count) = (replicated_body::encode(&shares), shares[0].shard, shares.len());
-    let names = shares.iter().map(|share| (share.shard, latches::names_of(&share.batches))).collect();
+    let (coordinator, count) = (shares[0].shard, shares.len());
+    let bytes: u64 = shares.iter().map(|share| replicated_body::size_bytes(&share.batches)).sum();
+    let encode = move || {
+        let names = shares.iter().map(|share| (share.shard, latches::names_of(&share.batches))).collect();
+        (replicated_body::encode(&shares), names, shares)
+    };
+    let (body, names, shares) = workers.run(bytes as usize, encode).await;
     let latches = tokio::select! {
         biased;
         latches = latches::request(cores.clone(), ticket, names, true) => latches.ok(),

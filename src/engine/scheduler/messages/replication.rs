@@ -2,6 +2,7 @@
 //!
 //! `scheduler/replication.rs` is the owner's side.
 
+use super::run::Run;
 use crate::shard::call::MultiShardId;
 use crate::shard::flush_space::FlushSpace;
 use crate::shard::snapshot::ReaderGuard;
@@ -43,14 +44,18 @@ impl ShardBatch {
 
     /// Whether the batch is more than one turn may commit.
     pub fn is_large(&self) -> bool {
-        self.operations > Knob::CommitOps.lower(COMMIT_OPS_MAX)
-            || self.body.len() > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
+        is_large(self.operations, self.body.len())
     }
 
     /// Whether its keys must be latched while it is applied.
     pub fn needs_latches(&self) -> bool {
         self.shared || self.is_large()
     }
+}
+
+pub(super) fn is_large(operations: usize, body_bytes: usize) -> bool {
+    operations > Knob::CommitOps.lower(COMMIT_OPS_MAX)
+        || body_bytes > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
 }
 
 /// Records of a primary that this node applies as one transaction of its own.
@@ -182,6 +187,9 @@ pub enum Replicate {
     Repair(Repair),
     /// Stops or resumes the commits of clients, expiry and eviction. Answered by `Paused`, before any goes on.
     Pause(bool),
+    /// Internal: like `Append`, for records that this core decodes.
+    #[doc(hidden)]
+    AppendRun(Box<Run>),
 }
 
 /// The requests about damage in a shard's files.

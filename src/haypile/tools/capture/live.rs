@@ -252,6 +252,12 @@ impl<'o> Capture<'o> {
                 events.push_back(Event::Adopted { shard, own: self.printed });
             }
             Action::Rewind { .. } => unreachable!("it has asked for no keys"),
+            Action::ApplyRun { .. } => {
+                self.link = None;
+                events.push_back(Event::Lost {
+                    why: "the server sends runs, which a capture does not ask for".into(),
+                });
+            }
             Action::Disconnect => self.link = None,
         }
         Ok(())

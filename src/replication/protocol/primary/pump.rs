@@ -2,9 +2,9 @@
 //!
 //! The commit record of a transaction is in the log of its coordinator shard, and every other shard has a
 //! participant record in its own log. They are sent as one record as soon as each is the next record of its
-//! stream, and until then these streams wait. If streams wait for each other in a cycle, participant records
-//! are sent ahead of the records before them. If that is not possible either, because those records concern
-//! the same slots, the transactions are sent in pieces, which the replica makes visible together.
+//! stream, or may be sent ahead of the records before it. Until then these streams wait. If they wait for each other in
+//! a cycle, because those records concern the same slots, the transactions are sent in pieces, which the replica makes
+//! visible together.
 //!
 //! So are the transactions in which this node has applied records of its own primary. Those records stand between two
 //! participant records on each shard, the coordinator shard included.
@@ -14,6 +14,7 @@ use super::split_transactions::MissingParticipant;
 use super::{Action, Primary};
 use crate::protocol::diverged::DivergedSlot;
 use crate::protocol::handshake::Subscriber;
+use crate::protocol::read::Unsent;
 use crate::protocol::stream::Stream;
 use crate::protocol::wire::{Message, Record};
 use haypile_base::invariant;
@@ -21,9 +22,11 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::REPLICA_READ_BYTES;
 use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
-use haypile_storage::binlog::{Participant, Txn};
+use haypile_storage::binlog::{Lsn, Participant, Txn};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
+
+type Shards = SmallVec<[ShardId; 16]>;
 
 /// What the next record of a stream waits for: it must be the next record of other streams.
 enum Needs {
@@ -31,29 +34,25 @@ enum Needs {
     /// The record is a participant record, and its commit record is on this shard.
     CommitRecord(ShardId),
     /// The record is a commit record, and its participant records are on these shards.
-    ParticipantRecords(SmallVec<[ShardId; 4]>),
+    ParticipantRecords(Shards),
     /// The record is the commit record for records of this node's primary. It is not known yet whether these
     /// streams have begun behind them.
-    Shares(SmallVec<[ShardId; 4]>),
+    Shares(Shards),
     /// The record is a commit record, and some streams of its participants have not started.
     Start,
 }
 
-/// Whether the participant records of a stream's next record, a commit record, can be sent with it out of
-/// order.
-#[derive(PartialEq, Eq)]
-enum Ahead {
-    Yes,
-    /// Some were not read yet.
-    NotYet,
-    /// Records in front of them concern the same slots, or are too many.
-    No,
+/// Finding a cycle takes a look at all streams, so it is left until nothing else can be sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cycles {
+    Ignore,
+    Break,
 }
 
 /// Whether the next record of a stream can be sent.
 enum Readiness {
     /// Yes, together with the next records of these streams, which are its participant records.
-    Now(SmallVec<[ShardId; 4]>),
+    Now(Shards),
     /// Yes, but without its participant records.
     Apart,
     /// No: another stream must first read or send a record.
@@ -71,27 +70,40 @@ fn message_bytes(record: &Record) -> usize {
 impl Primary {
     /// Sends what a stream can send, and then what other streams can send because of it.
     pub(super) fn pump(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
-        self.pump_one(shard, actions);
-        let mut moved = self.streams.len() > 1;
-        while std::mem::take(&mut moved) {
-            for at in 0..self.streams.len() {
-                if !self.closed && self.streams[at].has_read() {
-                    moved |= self.pump_one(self.streams[at].shard, actions);
-                }
+        self.pump_one(shard, Cycles::Ignore, actions);
+        self.pump_all(actions);
+    }
+
+    pub(super) fn pump_all(&mut self, actions: &mut Vec<Action>) {
+        let has_caught_up = |stream: &Stream| stream.is_flowing() && stream.catch_up.is_none();
+        self.has_caught_up = self.has_caught_up || self.streams.iter().all(has_caught_up);
+        let (all, mut moved) = ((0..self.streams.len() as u16).map(ShardId), true);
+        while moved && !self.closed {
+            moved = false;
+            for shard in all.clone() {
+                moved |= self.stream_ref(shard).has_read() && self.pump_one(shard, Cycles::Ignore, actions);
             }
+            moved = moved
+                || all.clone().any(|shard| {
+                    matches!(self.next_txn(shard), Some(Txn::Whole { .. }))
+                        && self.pump_one(shard, Cycles::Break, actions)
+                });
         }
         self.end_if_diverged(actions);
     }
 
-    /// Sends the records that a stream has read, as far as possible, and reads on. True if a record was
-    /// taken.
-    fn pump_one(&mut self, shard: ShardId, actions: &mut Vec<Action>) -> bool {
-        let mut moved = false;
+    /// Sends the records that a stream has read, as far as possible, and reads on. True if it has advanced.
+    fn pump_one(&mut self, shard: ShardId, mut cycles: Cycles, actions: &mut Vec<Action>) -> bool {
         if self.diverged.affects(shard) {
-            return moved;
+            return false;
         }
-        while self.may_go_on(shard) {
-            let participants = match self.readiness(shard) {
+        let (next, mut moved) = (self.stream_ref(shard).next, false);
+        while let Some(front) = self.stream_ref(shard).front() {
+            let is_run = matches!(front, Unsent::Run(_));
+            let readiness = self.readiness(shard, std::mem::replace(&mut cycles, Cycles::Ignore));
+            let participants = match readiness {
+                Readiness::Later => break,
+                _ if !self.may_go_on(shard) => break,
                 Readiness::Now(participants) => participants,
                 // Once pieces are being sent, the window does not apply.
                 Readiness::Apart if self.streams.iter().any(|of| of.fills(self.window_bytes())) => break,
@@ -101,9 +113,13 @@ impl Primary {
                 }
                 // A replica of an older version shows half of the transaction for a moment.
                 Readiness::Apart => SmallVec::new(),
-                Readiness::Later => break,
             };
             let window_bytes = self.window_bytes();
+            if is_run {
+                let Some(run) = self.stream(shard).step_run(window_bytes) else { break };
+                self.send_unless_diverged(Message::Run(run), actions);
+                continue;
+            }
             let is_last = self.is_last_missing(shard);
             match self.stream(shard).step(window_bytes, !participants.is_empty()) {
                 Ok(Some(record)) => self.send(record, participants, actions),
@@ -117,7 +133,6 @@ impl Primary {
                 // The record was too long.
                 return true;
             }
-            moved = true;
             if is_last {
                 self.send_unless_diverged(Message::Together { begin: false }, actions);
             }
@@ -127,7 +142,7 @@ impl Primary {
             Ok(None) => {}
             Err(slots) => {
                 self.diverged.add(shard, slots);
-                return moved;
+                return true;
             }
         }
         if self.split_transactions.passed(shard, self.stream_ref(shard).next) {
@@ -135,14 +150,14 @@ impl Primary {
             moved = true;
         }
         self.read(shard, actions);
-        moved
+        moved || self.stream_ref(shard).next != next
     }
 
     /// Once slots have diverged the link is about to end. Until then the replica is sent nothing more, since it
     /// would get transactions without their part in those slots.
     pub(super) fn has_diverged(&self) -> bool {
         matches!(self.settings.peer, Subscriber::Node { .. })
-            && (self.diverged.any() || self.streams.iter().any(Stream::has_diverged))
+            && (self.diverged.any() || !self.has_caught_up && self.streams.iter().any(Stream::has_diverged))
     }
 
     fn send_unless_diverged(&self, message: Message, actions: &mut Vec<Action>) {
@@ -155,13 +170,13 @@ impl Primary {
             self.send_unless_diverged(Message::Together { begin: true }, actions);
         }
         let front = self.stream_ref(shard).front().expect("it is ready to be sent");
-        let Some(Txn::Whole { participants }) = &front.txn else { unreachable!("it is a commit record") };
+        let Some(Txn::Whole { participants }) = front.txn() else { unreachable!("it is a commit record") };
         let missing = |of: &Participant| MissingParticipant {
             shard: of.shard,
             coordinator: shard,
-            commit_lsn: front.lsn,
+            commit_lsn: front.lsn(),
             number: of.number,
-            latest: self.latest_lsn((shard, front.lsn), of),
+            latest: self.latest_lsn((shard, front.lsn()), of),
         };
         let missing = participants.iter().map(missing).collect();
         sometimes!(TransactionSentInPieces);
@@ -170,10 +185,9 @@ impl Primary {
 
     /// Whether the next record of this stream, which is about to be sent, is all that the replica waits for.
     fn is_last_missing(&mut self, shard: ShardId) -> bool {
-        let front = self.streams[usize::from(shard.0)].front();
-        match front.and_then(|front| front.txn.as_ref()) {
-            Some(Txn::Part { home, home_lsn, number }) => {
-                self.split_transactions.sent_participant(shard, *home, (*home_lsn, *number))
+        match self.next_txn(shard) {
+            Some(&Txn::Part { home, home_lsn, number }) => {
+                self.split_transactions.sent_participant(shard, home, (home_lsn, number))
             }
             _ => false,
         }
@@ -185,7 +199,8 @@ impl Primary {
         self.split_transactions.is_empty()
             // The link is about to end, and the other streams must find out what else has diverged.
             || self.diverged.any()
-            || self.split_transactions.shards().any(|of| of == shard || self.all_before(of).contains(&shard))
+            || self.split_transactions.shards().any(|of| of == shard)
+            || self.with_all_before(self.split_transactions.shards()).contains(&shard)
     }
 
     /// The replica does not acknowledge records that it holds back, so the window must not apply while it
@@ -195,7 +210,7 @@ impl Primary {
         if applies { self.settings.window_bytes } else { u64::MAX }
     }
 
-    fn send(&mut self, mut record: Record, participants: SmallVec<[ShardId; 4]>, actions: &mut Vec<Action>) {
+    fn send(&mut self, mut record: Record, participants: Shards, actions: &mut Vec<Action>) {
         for shard in participants {
             let (coordinator, commit_lsn, stream) = (record.stream, record.lsn, self.stream(shard));
             invariant!(coordinator < shard, "{coordinator:?} is the lowest shard of its transaction");
@@ -253,7 +268,10 @@ impl Primary {
         if self.diverged.affects(shard) {
             return;
         }
-        let waits = self.stream_ref(shard).front().is_some() && self.waits(shard);
+        let stream = self.stream_ref(shard);
+        let waits = stream.front().is_some()
+            && stream.may_read(window_bytes, true)
+            && matches!(self.readiness(shard, Cycles::Ignore), Readiness::Later);
         if let Some(from) = self.stream(shard).request_read(window_bytes, waits) {
             actions.push(Action::Read {
                 shard,
@@ -265,62 +283,61 @@ impl Primary {
 
     /// Whether the next record of this stream waits for another stream.
     pub(super) fn waits(&self, shard: ShardId) -> bool {
-        matches!(self.readiness(shard), Readiness::Later)
+        matches!(self.readiness(shard, Cycles::Break), Readiness::Later)
     }
 
-    fn readiness(&self, shard: ShardId) -> Readiness {
+    fn readiness(&self, shard: ShardId, cycles: Cycles) -> Readiness {
+        let cycle = || if cycles == Cycles::Break { self.wait_cycle(shard) } else { None };
         match self.needs(shard) {
             Needs::Nothing => Readiness::Now(SmallVec::new()),
             Needs::CommitRecord(_) | Needs::Start => Readiness::Later,
-            Needs::Shares(unknown) if unknown.is_empty() || self.wait_cycle(shard).is_some() => {
+            Needs::Shares(unknown) if unknown.is_empty() || cycle().is_some() => Readiness::Apart,
+            Needs::ParticipantRecords(of) if self.may_send_participants(shard) => Readiness::Now(of),
+            Needs::ParticipantRecords(_)
+                if cycle().is_some_and(|cycle| cycle.iter().all(|of| self.is_stuck(*of))) =>
+            {
                 Readiness::Apart
             }
-            Needs::Shares(_) => Readiness::Later,
-            Needs::ParticipantRecords(of)
-                if of.iter().all(|participant| self.is_participant_of(*participant, shard)) =>
-            {
-                Readiness::Now(of)
-            }
-            Needs::ParticipantRecords(of) => match self.wait_cycle(shard) {
-                None => Readiness::Later,
-                Some(_) if self.ahead(shard) == Ahead::Yes => Readiness::Now(of),
-                // No commit record in the cycle can be sent with its participant records, now or later.
-                Some(cycle) if cycle.iter().all(|of| self.ahead(*of) == Ahead::No) => Readiness::Apart,
-                Some(_) => Readiness::Later,
-            },
+            Needs::Shares(_) | Needs::ParticipantRecords(_) => Readiness::Later,
         }
     }
 
-    /// Only for streams that wait for each other in a cycle.
-    fn ahead(&self, shard: ShardId) -> Ahead {
-        let front = self.stream_ref(shard).front();
-        let Some((Txn::Whole { participants }, lsn)) =
-            front.and_then(|front| Some((front.txn.as_ref()?, front.lsn)))
-        else {
-            // A participant record cannot be sent before its commit record.
-            return Ahead::No;
-        };
-        let mut ahead = Ahead::Yes;
-        for participant in participants {
+    /// The LSN and the participants of the stream's next record, if that is a commit record.
+    fn next_commit(&self, shard: ShardId) -> Option<(Lsn, &[Participant])> {
+        let front = self.stream_ref(shard).front()?;
+        let Txn::Whole { participants } = front.txn()? else { return None };
+        Some((front.lsn(), participants))
+    }
+
+    fn may_send_participants(&self, shard: ShardId) -> bool {
+        self.next_commit(shard).is_some_and(|(lsn, participants)| {
+            participants.iter().all(|of| self.stream_ref(of.shard).may_send_participant(shard, lsn, of.after))
+        })
+    }
+
+    /// For streams that wait for each other in a cycle: whether the next record of this one cannot be sent with its
+    /// participant records, now or later. Records in front of these concern the same slots, or are too many.
+    fn is_stuck(&self, shard: ShardId) -> bool {
+        // A participant record cannot be sent before its commit record.
+        let Some((lsn, participants)) = self.next_commit(shard) else { return true };
+        participants.iter().any(|participant| {
             let stream = self.stream_ref(participant.shard);
             match stream.find_participant(shard, lsn) {
-                Some(at) if stream.may_overtake(at, participant.after) => {}
+                Some(_) if stream.may_send_participant(shard, lsn, participant.after) => false,
                 // The records before it will be sent eventually, unless they wait for this commit record.
-                Some(_)
-                    if !self.wait_cycle(participant.shard).is_some_and(|cycle| cycle.contains(&shard)) =>
-                {
-                    ahead = Ahead::NotYet;
-                }
-                None if stream.reads_ahead() => ahead = Ahead::NotYet,
-                _ => return Ahead::No,
+                Some(_) => self.wait_cycle(participant.shard).is_some_and(|cycle| cycle.contains(&shard)),
+                None => !stream.reads_ahead(),
             }
-        }
-        ahead
+        })
+    }
+
+    fn next_txn(&self, shard: ShardId) -> Option<&Txn> {
+        self.stream_ref(shard).front()?.txn()
     }
 
     fn needs(&self, shard: ShardId) -> Needs {
         let front = self.stream_ref(shard).front();
-        match front.and_then(|front| front.txn.as_ref()) {
+        match self.next_txn(shard) {
             // The coordinator of a transaction is its lowest shard. If the coordinator has diverged slots, it
             // may not have sent the commit record.
             Some(Txn::Part { home, home_lsn, .. })
@@ -331,7 +348,7 @@ impl Primary {
             }
             // A capture prints the records as they are in the logs.
             Some(Txn::Whole { participants }) if matches!(self.settings.peer, Subscriber::Node { .. }) => {
-                let commit = (shard, front.expect("it has a transaction").lsn);
+                let commit = (shard, front.expect("it has a transaction").lsn());
                 let comes = |of: &Participant| self.comes(commit, of);
                 if participants.iter().any(|of| self.stream_ref(of.shard).is_starting()) {
                     Needs::Start
@@ -355,35 +372,32 @@ impl Primary {
 
     /// Whether the next record of `shard` is a participant record of the next record of `coordinator`.
     fn is_participant_of(&self, shard: ShardId, coordinator: ShardId) -> bool {
-        let txn = self.stream_ref(shard).front().and_then(|front| front.txn.as_ref());
-        let Some(Txn::Part { home, home_lsn, .. }) = txn else { return false };
+        let Some(Txn::Part { home, home_lsn, .. }) = self.next_txn(shard) else { return false };
         *home == coordinator
-            && self.stream_ref(coordinator).front().is_some_and(|front| front.lsn == *home_lsn)
+            && self.stream_ref(coordinator).front().is_some_and(|front| front.lsn() == *home_lsn)
     }
 
     /// Transactions on different keys may be in the logs of three shards in such an order that each stream
     /// waits for the next one. Returns the streams that this one waits for, if it is among them.
-    fn wait_cycle(&self, shard: ShardId) -> Option<Vec<ShardId>> {
-        let before = self.all_before(shard);
+    fn wait_cycle(&self, shard: ShardId) -> Option<Shards> {
+        let before = self.with_all_before(self.waits_for(shard));
         before.contains(&shard).then_some(before)
     }
 
-    /// The streams that this one waits for, and those that they wait for.
-    fn all_before(&self, shard: ShardId) -> Vec<ShardId> {
-        let (mut seen, mut left) = (Vec::new(), vec![shard]);
-        while let Some(at) = left.pop() {
-            for next in self.waits_for(at) {
-                if !seen.contains(&next) {
-                    seen.push(next);
-                    left.push(next);
-                }
-            }
+    /// These streams, those that they wait for, and so on.
+    fn with_all_before(&self, shards: impl IntoIterator<Item = ShardId>) -> Shards {
+        let mut is_seen: SmallVec<[bool; 128]> = smallvec![false; self.streams.len()];
+        let mut is_new = |shard: &ShardId| !std::mem::replace(&mut is_seen[usize::from(shard.0)], true);
+        let (mut all, mut at) = (shards.into_iter().filter(&mut is_new).collect::<Shards>(), 0);
+        while let Some(&shard) = all.get(at) {
+            all.extend(self.waits_for(shard).into_iter().filter(&mut is_new));
+            at += 1;
         }
-        seen
+        all
     }
 
     /// The streams whose next records are known and must be sent before this stream's.
-    fn waits_for(&self, shard: ShardId) -> SmallVec<[ShardId; 4]> {
+    fn waits_for(&self, shard: ShardId) -> Shards {
         let mut streams = match self.needs(shard) {
             Needs::Nothing | Needs::Start => SmallVec::new(),
             Needs::CommitRecord(coordinator) => smallvec![coordinator],

@@ -39,6 +39,15 @@ impl Sent {
                     advance((at.table, at.slot), Position { index: at.index, term: at.term });
                 }
             }
+            Message::Run(run) => {
+                for slot in &run.slots {
+                    let (first, last) = (slot.first, slot.last());
+                    advance((first.table, first.slot), Position { index: first.index, term: first.term });
+                    if slot.more > 0 {
+                        advance((last.table, last.slot), Position { index: last.index, term: last.term });
+                    }
+                }
+            }
             Message::Together { begin } => {
                 invariant!(self.is_together != *begin, "groups of records begin and end in turn");
                 self.is_together = *begin;

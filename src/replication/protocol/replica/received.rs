@@ -15,9 +15,11 @@ use haypile_base::limits::{
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
+use haypile_engine::scheduler::messages::run::{Run, RunSlot};
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{BodyReader, Operation};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 /// The most memory for records that belong together: the largest record, and as much again. A healthy primary can exceed
@@ -52,6 +54,7 @@ impl Replica {
                 );
             }
             Message::Record(record) => return self.record(record, actions),
+            Message::Run(run) => return self.run(run, actions),
             Message::CopyBegin { stream, slots } => {
                 self.check_slots(slots.iter().map(|at| (at.table, at.slot)))?;
                 self.stream(stream)?.begin_copy(slots)?;
@@ -128,6 +131,37 @@ impl Replica {
             slot.0 < count && self.settings.slots.as_ref().is_none_or(|slots| set::holds(slots, table, slot))
         };
         if slots.all(wanted) { Ok(()) } else { Err("the primary sends slots that were not requested".into()) }
+    }
+
+    /// Passes a run on as it is, if one shard can apply it at once. Otherwise each record is handled by itself.
+    fn run(&mut self, run: Run, actions: &mut Vec<Action>) -> Result<(), String> {
+        self.check_slots(run.slots.iter().map(|slot| (slot.first.table, slot.first.slot)))?;
+        let Some(shard) = self.shard_for_whole(&run) else {
+            let batches = run.batches().map_err(|error| format!("stream {}: {error}", run.stream.0))?;
+            return batches.into_iter().try_for_each(|ShardBatch { stream, lsn, touches, body, .. }| {
+                let (lsn, parts) = (Lsn(lsn), SmallVec::new());
+                self.record(Record { stream, lsn, parts, time_ms: 0, touches, exact: true, body }, actions)
+            });
+        };
+        let stream = self.stream(run.stream)?;
+        for lsn in std::iter::once(run.first).chain((run.last != run.first).then_some(run.last)) {
+            stream.pass(lsn)?;
+            stream.send(shard, lsn);
+        }
+        for Touch { table, slot, index, term } in run.slots.iter().map(RunSlot::last) {
+            self.positions.set((table, slot), Position { index, term });
+        }
+        actions.push(Action::ApplyRun { shard, run });
+        Ok(())
+    }
+
+    fn shard_for_whole(&self, run: &Run) -> Option<ShardId> {
+        let placement = &self.settings.own.placement;
+        let shard = placement.shard_of(run.slots.first()?.first.slot);
+        let is_next = |&RunSlot { first: Touch { table, slot, index, .. }, .. }: &RunSlot| {
+            placement.shard_of(slot) == shard && self.positions.get((table, slot)).index + 1 == index
+        };
+        (self.together.is_none() && !run.has_large() && run.slots.iter().all(is_next)).then_some(shard)
     }
 
     fn record(&mut self, mut record: Record, actions: &mut Vec<Action>) -> Result<(), String> {

@@ -85,7 +85,7 @@ fn whatever_befalls_nodes_and_network_all_nodes_come_to_have_the_same() {
     let (mut promotions, mut crashes, mut copied, mut sent, mut forgotten) = (0, 0, 0, 0, 0);
     let (mut dropped, mut incomplete, mut rewound, mut keys, mut joined) = (0, 0, 0, 0, 0);
     let (mut transactions, mut in_pieces, mut together, mut checked) = (0, 0, 0, 0);
-    let (mut returned, mut given_up) = (0, 0);
+    let (mut returned, mut given_up, mut runs) = (0, 0, 0);
     for seed in first..first + count {
         let world = run(seed);
         promotions += world.promotions;
@@ -93,6 +93,7 @@ fn whatever_befalls_nodes_and_network_all_nodes_come_to_have_the_same() {
         copied += world.slots_copied;
         joined += world.joined;
         sent += world.records_sent;
+        runs += world.runs_applied;
         forgotten += world.forgotten;
         dropped += world.dropped;
         incomplete += world.incomplete;
@@ -111,6 +112,7 @@ fn whatever_befalls_nodes_and_network_all_nodes_come_to_have_the_same() {
         // Faults did happen, and in spite of them most slots were continued without a copy.
         assert!(2 * promotions > count && 2 * crashes > count && copied > count && forgotten > 0);
         assert!(sent > 10 * copied, "{sent} records sent");
+        assert!(runs > 10 * count, "{runs} runs applied whole");
         assert!(joined > count / 50, "{joined} copies joined");
         assert!(dropped > count && incomplete < forgotten / 2, "{dropped} dropped, {incomplete} incomplete");
         assert!(rewound > count && keys > rewound, "{rewound} slots rewound, {keys} keys");

@@ -8,6 +8,7 @@ use crate::protocol::encode::Encoder;
 use crate::protocol::handshake::Subscriber;
 use crate::protocol::position::{Positions, SlotName};
 use crate::protocol::primary::{self, Primary, Stage};
+use crate::protocol::read::Read;
 use crate::protocol::replica;
 use crate::protocol::rewind_keys::{DifferingKeys, Rewind};
 use crate::protocol::wire::{Identity, Message, Rows, SlotCounts};
@@ -77,6 +78,10 @@ impl World {
                 }
             }
             Action::Apply { shard, portion } => node.task(shard, Task::Apply(portion)),
+            Action::ApplyRun { shard, run } => {
+                self.runs_applied += 1;
+                run.batches().unwrap().into_iter().for_each(|batch| node.task(shard, Task::Apply(batch)));
+            }
             Action::Copy { shard, table, slot, entries } => {
                 node.task(shard, Task::Copy((table, slot), entries))
             }
@@ -252,8 +257,13 @@ impl World {
             message_max_bytes: self.weather.message_max_bytes,
             timeout_ms: TIMEOUT_MS,
         };
+        let mut machine = Primary::new(settings, self.now_ms);
+        // Some replicas are of an earlier release.
+        if self.weather.message_max_bytes == usize::MAX && !self.now_ms.is_multiple_of(4) {
+            machine.send_runs();
+        }
         Server {
-            machine: Primary::new(settings, self.now_ms),
+            machine,
             encoder: Encoder::default(),
             decoder: Decoder::new(1 << 20),
             questions: VecDeque::new(),
@@ -358,6 +368,9 @@ impl World {
                 if !together {
                     self.note_sent(replica, record);
                 }
+            }
+            Action::Send(Message::Run(run)) if self.power.from.is_none() => {
+                self.records_sent += run.batches().unwrap().len() as u64;
             }
             Action::Send(Message::Together { begin }) => {
                 self.transactions.together += u64::from(*begin);
@@ -485,6 +498,14 @@ impl World {
                     of.log.iter().filter(|entry| entry.logged.lsn >= from && entry.logged.lsn <= upto);
                 let records: Vec<_> = ready.take(count).map(|entry| entry.logged.clone()).collect();
                 let end = if records.len() < count { upto } else { records[count - 1].lsn };
+                if self.chance(800) {
+                    let server = self.link(id).and_then(|link| link.server.as_ref()).unwrap();
+                    let mut collector = server.machine.collector(shard);
+                    for of in &records {
+                        collector.push((of.lsn, &of.touches, of.txn.as_ref()), &of.body, || of.clone());
+                    }
+                    return vec![Event::Reads(vec![Read { shard, unsent: collector.finish(), upto: end }])];
+                }
                 let read = records.into_iter().map(|record| Event::Read { shard, records: vec![record] });
                 read.chain([Event::ReadUpTo { shard, lsn: end }]).collect()
             }

@@ -120,6 +120,7 @@ impl Capture {
                 Event::Adopted { shard, own: self.own }
             }
             Action::Adopt { .. }
+            | Action::ApplyRun { .. }
             | Action::Copy { .. }
             | Action::Rewind { .. }
             | Action::KeepDropped { .. }
