@@ -9,7 +9,7 @@ use haypile_tests::harness::{Options, Server, Value};
 use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{assert_same, eventually, is_up, replicate};
 use haypile_tests::preload::preload;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 /// While the file that `HELD` names exists, a large write to a socket does not return. It creates the file `WAITS`.
@@ -86,4 +86,35 @@ fn runs_arrive_in_order_whether_or_not_the_shards_match() {
     assert!(!log(&primary).contains("has stopped replicating"));
     assert!(log(&primary).contains("sometimes: link-on-worker"));
     assert!(log(&replicas[0]).contains("sometimes: run-applied"));
+}
+
+#[test]
+fn messages_that_wait_for_a_slow_link_are_sent_together() {
+    const SLOW_WRITES: &str = r#"
+        #include <string.h>
+        #include <sys/prctl.h>
+        #include <sys/syscall.h>
+        #include <sys/uio.h>
+        #include <unistd.h>
+        ssize_t writev(int fd, const struct iovec *pieces, int count) {
+            char name[16] = "";
+            prctl(PR_GET_NAME, name);
+            if (!strncmp(name, "replication", 11)) usleep(50000);
+            return syscall(SYS_writev, fd, pieces, count);
+        }
+    "#;
+    let (_library, mut under) = preload(SLOW_WRITES);
+    under.push("HAYPILE_KNOBS=replica-short-job-bytes=1".into());
+    let (primary, replica) =
+        (Server::start(Options { under, ..Options::shards(1) }), Server::start(Options::shards(1)));
+    replicate(&replica, &primary);
+    eventually("it is connected", || is_up(&replica));
+    let (mut publisher, mut subscriber) = (primary.client(), replica.client());
+    subscriber.ask("SUBSCRIBE news");
+    (0..400).for_each(|at| drop(publisher.ask(&format!("PUBLISH news {at}"))));
+    let published = Instant::now();
+    for at in 0..400 {
+        assert_eq!(subscriber.read().unwrap().items()[2], Value::bulk(at.to_string()));
+    }
+    assert!(published.elapsed() < Duration::from_secs(8), "one at a time, they take 20 s");
 }

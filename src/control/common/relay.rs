@@ -12,15 +12,15 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// What the cores have sent in a turn.
-type Messages = Arc<[Publication]>;
+pub type Messages = Arc<[Publication]>;
 
 pub struct Relay {
     cores: Rc<Cores>,
     links: Links,
 }
 
-/// How many batches may wait for one link. The links share a thread with the relay, and themselves drop what
-/// their replicas are too slow for, so this many wait only if the thread is overloaded.
+/// How many batches may wait for one link. A link takes all at once, and itself drops what
+/// its replica is too slow for, so this many wait only if the thread is overloaded.
 const WAITING_MAX: usize = 1 << 16;
 
 /// The links to replicas.

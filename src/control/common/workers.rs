@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// A worker starts when all others are busy, and ends after so long without a job.
+/// A worker starts when all others are busy, so no link waits for another one, or for a read of a disk that hangs.
+const THREADS_MAX: usize = 512;
+/// It ends after so long without a job.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
 /// Jobs with fewer bytes than this are short.
@@ -33,15 +35,16 @@ impl Workers {
     pub fn start(cores: u16) -> io::Result<(Workers, Runtime)> {
         let (count, started) = (replication_workers(cores.into()), AtomicUsize::new(0));
         let runtime = Builder::new_current_thread()
-            .max_blocking_threads(count)
+            .max_blocking_threads(THREADS_MAX)
             .thread_keep_alive(IDLE_MAX)
             .thread_name_fn(move || {
-                format!("replication-{}", started.fetch_add(1, Ordering::Relaxed) % count)
+                format!("replication-{}", started.fetch_add(1, Ordering::Relaxed) % THREADS_MAX)
             })
             .build()?;
         Ok((Workers { pool: runtime.handle().clone(), count }, runtime))
     }
 
+    /// Among how many the logs are divided, for all links together.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -88,5 +91,20 @@ impl<T> Deref for Lendable<T> {
 impl<T> DerefMut for Lendable<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.as_mut().expect("the job has given it back")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn a_job_that_hangs_holds_up_no_other() {
+        let (workers, runtime) = Workers::start(1).unwrap();
+        let (release, released) = channel();
+        let hanging = workers.spawn(move || released.recv_timeout(Duration::from_secs(10)));
+        let releasing = workers.spawn(move || release.send(()));
+        assert_eq!(runtime.block_on(async { (hanging.await, releasing.await) }), (Ok(()), Ok(())));
     }
 }

@@ -10,6 +10,7 @@ use super::{lost_slots, replica_list};
 use crate::common::cores::Answer;
 use crate::common::earlier_releases::EarlierReplica;
 use crate::common::log_reader::{self, LogCursor, ReadEnd};
+use crate::common::relay::Messages;
 use crate::common::wire::{LinkError, Wire};
 use crate::common::workers::Lendable;
 use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
@@ -18,7 +19,6 @@ use crate::full_sync::shared_copy::Consumer;
 use haypile_base::buggify;
 use haypile_base::clock::steady_ms;
 use haypile_base::invariant;
-use haypile_base::keyevent::Publication;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{Receiver, UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 mod ahead;
@@ -249,7 +249,7 @@ impl ReplicaLink {
                     self.offer_slots(self.machine.node());
                 }
                 // A message must not overtake the records before it.
-                messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(&messages).await?,
+                messages = unless_held(&self.context.replicas, &mut relayed) => self.relay(messages, &mut relayed).await?,
                 _ = tick.tick() => {
                     self.machine.set_timeout(self.context.cores.silence_max_ms());
                     self.machine.set_earlier(self.context.cores.published.has_earlier_peers());
@@ -278,11 +278,13 @@ impl ReplicaLink {
         self.attached.wants_side_messages && self.machine.stage() != Stage::Handshake
     }
 
-    /// Sends what clients have published, after what they wrote before.
-    async fn relay(&mut self, messages: &[Publication]) -> Result<(), LinkError> {
+    /// Sends what clients have published, after what they wrote before. It takes all that waits, since more comes while
+    /// a worker has the link.
+    async fn relay(&mut self, first: Messages, more: &mut Receiver<Messages>) -> Result<(), LinkError> {
+        let all = Vec::from_iter(std::iter::successors(Some(first), |_| more.try_recv().ok()));
         self.check_logs();
         self.send_records().await?;
-        for message in messages {
+        for message in all.iter().flat_map(|messages| messages.iter()) {
             if self.takes_side_messages() && self.wire.unsent_bytes() < limits::RELAYED_BEHIND_MAX_BYTES {
                 self.wire.queue(&Message::Publish(message.clone()));
             }

@@ -135,6 +135,10 @@ impl Replicas {
         self.attached.borrow().is_empty()
     }
 
+    pub fn count(&self) -> usize {
+        self.attached.borrow().len()
+    }
+
     /// The links may send the shard's log up to this LSN.
     pub fn sendable_upto(&self, shard: ShardId) -> Lsn {
         let published = self.cores.published_upto(shard);

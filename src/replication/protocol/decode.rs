@@ -199,6 +199,8 @@ const TOO_LARGE: WireError = WireError("a number is too large");
 /// The most slots that one message may name. It needs a limit because a few bytes can name all slots of a
 /// table.
 const SLOTS_MAX: u64 = 4 << 20;
+/// Far more than any node sends. A core decodes a run in one turn.
+const RUN_MAX_BYTES: usize = 1 << 20;
 
 struct Fields(Bytes);
 
@@ -241,6 +243,9 @@ impl Fields {
     }
 
     fn run(&mut self) -> Result<Run, WireError> {
+        if self.0.len() > RUN_MAX_BYTES {
+            return Err(WireError("a run is too long"));
+        }
         let (stream, first, last) = (self.stream()?, self.lsn()?, self.lsn()?);
         let mut size = || usize::try_from(self.number()?).map_err(|_| TOO_LARGE);
         let (operations_max, body_max_bytes) = (size()?, size()?);
@@ -610,6 +615,15 @@ mod tests {
         let mut decoder = Decoder::new(2 << 20);
         decoder.feed(&[0xff, 0xff, 0xff, 0x7f, 0, 0, 0, 0]);
         assert_eq!(decoder.next_message(), Err(WireError("a frame is too long")));
+    }
+
+    #[test]
+    fn a_run_that_would_keep_a_core_busy_is_refused() {
+        let (stream, first, last, slots) = (ShardId(0), Lsn(1), Lsn(1), Vec::new());
+        let records = Bytes::from(vec![0; RUN_MAX_BYTES]);
+        let run = Run { stream, first, last, slots, operations_max: 1, body_max_bytes: 1, records };
+        let (messages, error) = decoded(&encoded(&[Message::Run(run)]), 100_000);
+        assert_eq!((messages.len(), error), (0, Some(WireError("a run is too long"))));
     }
 
     #[test]

@@ -12,13 +12,14 @@ use crate::primary::failed_disk;
 use crate::primary::log_tail::{LogTail, LogTails};
 use haypile_base::slot::ShardId;
 use haypile_base::util::locked;
-use haypile_base::{invariant, knobs};
+use haypile_base::{invariant, knobs, limits};
 use haypile_engine::scheduler::published::Published;
 use haypile_replication::protocol::primary::{Action, Event, LogRecord, Primary};
 use haypile_replication::protocol::read::{Collector, Read, Unsent};
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::{LogError, Lsn};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
+use tokio::time::sleep;
 
 /// This many of the last records of a log are assumed to be in the page cache.
 const RECENT_RECORDS: u64 = 10_000;
@@ -62,20 +63,20 @@ enum Tried {
 
 impl LogRead {
     /// An estimate. The size of the records is not known before they are read.
-    fn job_bytes(&self, tails: Option<&LogTails>) -> usize {
-        let is_ready = |tail: &Mutex<LogTail>| tail.try_lock().is_ok_and(|tail| !tail.has_open_groups());
-        let tail = tails.map(|tails| &tails[usize::from(self.shard.0)]);
-        let may_be_long = self.log.has_open_groups() || !tail.is_none_or(is_ready);
+    fn job_bytes(&self) -> usize {
         let records = (self.published.0 + 1).saturating_sub(self.from.0).min(RECENT_RECORDS);
-        READ_BYTES + records as usize * RECORD_BYTES + if may_be_long { short_job_bytes() } else { 0 }
+        READ_BYTES + records as usize * RECORD_BYTES
     }
 
-    fn try_cached(mut self, tails: Option<&LogTails>, published: &Published) -> Tried {
-        let LogRead { shard, from, bytes, published: upto, log, collector } = &mut self;
+    fn tail<'t>(&self, tails: Option<&'t LogTails>) -> Option<&'t Mutex<LogTail>> {
+        tails.map(|tails| &tails[usize::from(self.shard.0)])
+    }
+
+    fn try_cached(mut self, tail: Option<MutexGuard<'_, LogTail>>, published: &Published) -> Tried {
+        let LogRead { from, bytes, published: upto, log, collector, .. } = &mut self;
         let show =
             |of: &LogRecord| collector.push((of.lsn, &of.touches, of.txn.as_ref()), &of.body, || of.clone());
-        let tail = tails.map(|tails| &tails[usize::from(shard.0)]);
-        if let Some(end) = tail.and_then(|tail| locked(tail).read(*from, *bytes, *upto, log, show)) {
+        if let Some(end) = tail.and_then(|mut tail| tail.read(*from, *bytes, *upto, log, show)) {
             Tried::Done(self.finish(end, published))
         } else if log.is_at(*from) && upto.0.saturating_sub(from.0) <= RECENT_RECORDS {
             Tried::Done(self.read_files(published))
@@ -150,19 +151,49 @@ impl ReplicaLink {
     }
 
     async fn read_cached(&self, reads: Vec<LogRead>) -> Vec<Tried> {
-        let (workers, tails) = (&self.context.workers, self.context.replicas.log_tails.borrow().clone());
-        let bytes: usize = reads.iter().map(|read| read.job_bytes(tails.as_ref())).sum();
-        let job = |reads: Vec<LogRead>| {
-            let (tails, published) = (tails.clone(), self.context.cores.published.clone());
-            move || Vec::from_iter(reads.into_iter().map(|read| read.try_cached(tails.as_ref(), &published)))
-        };
-        if bytes < short_job_bytes() {
-            return job(reads)();
+        let tails = self.context.replicas.log_tails.borrow().clone();
+        let is_short = reads.iter().map(LogRead::job_bytes).sum::<usize>() < short_job_bytes();
+        let (mut tried, mut long) = (Vec::new(), Vec::new());
+        for read in reads {
+            let may_be_short = is_short && !read.log.has_open_groups();
+            match may_be_short.then(|| read.tail(tails.as_ref()).map(Mutex::try_lock).transpose()) {
+                Some(Ok(tail)) if tail.as_ref().is_none_or(|tail| !tail.has_open_groups()) => {
+                    tried.push(read.try_cached(tail, &self.context.cores.published));
+                }
+                _ => long.push(read),
+            }
         }
-        let count = (bytes / (SHORT_JOBS_PER_WORKER * short_job_bytes())).clamp(1, workers.count());
-        let (each, mut reads, mut jobs) = (reads.len().div_ceil(count), reads, Vec::new());
+        if !long.is_empty() {
+            let disks = &self.context.cores.published.disks;
+            let disk_fails = async {
+                while disks.failed_count() == self.failed.len() {
+                    sleep(limits::REPLICA_TICK).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                more = self.read_on_workers(long, tails) => tried.extend(more),
+                // The disk may hang, and the link ends anyway.
+                () = disk_fails => {}
+            }
+        }
+        tried
+    }
+
+    async fn read_on_workers(&self, mut reads: Vec<LogRead>, tails: Option<LogTails>) -> Vec<Tried> {
+        let (workers, links) = (&self.context.workers, self.context.replicas.count());
+        let worth =
+            reads.iter().map(LogRead::job_bytes).sum::<usize>() / (SHORT_JOBS_PER_WORKER * short_job_bytes());
+        let each = reads.len().div_ceil(worth.min(workers.count() / links.max(1)).max(1));
+        let mut jobs = Vec::new();
         while !reads.is_empty() {
-            jobs.push(workers.spawn(job(reads.split_off(reads.len().saturating_sub(each)))));
+            let part = reads.split_off(reads.len().saturating_sub(each));
+            let (tails, published) = (tails.clone(), self.context.cores.published.clone());
+            let read = move |read: LogRead| {
+                let tail = read.tail(tails.as_ref()).map(locked);
+                read.try_cached(tail, &published)
+            };
+            jobs.push(workers.spawn(move || Vec::from_iter(part.into_iter().map(read))));
         }
         let mut tried = Vec::new();
         for job in jobs {
