@@ -52,8 +52,8 @@ def load(binary: str, nodes: list[Server], words: list[str]) -> int:
         return sum(int(json.loads(output.read_text())["run"]["outcomes"][0]["operations"]) for output in outputs)
 
 
-def measure(binary: str, nodes: list[Server], words: list[str]) -> list[str]:
-    """A cell for each kind."""
+def measure(binary: str, nodes: list[Server], cores: int, words: list[str]) -> list[str]:
+    """A cell for each kind. Threads that a core starts have its name, so the mean is by the number of cores."""
     before = [threads_us(node) for node in nodes]
     commands = load(binary, nodes, words)
     # The replicas catch up.
@@ -62,7 +62,7 @@ def measure(binary: str, nodes: list[Server], words: list[str]) -> list[str]:
     by_kind = [{kind: [us for (of, _), us in node.items() if of == kind] for kind in KINDS} for node in spent]
     cells = []
     for kind in KINDS:
-        busiest = max(max(node[kind], default=0) / statistics.mean(node["core"]) for node in by_kind)
+        busiest = max(max(node[kind], default=0) * cores / sum(node["core"]) for node in by_kind)
         cells.append(f"{statistics.mean(sum(node[kind]) for node in by_kind) / commands:.2f} ({busiest:.1f})")
     return [f"{commands:,}", *cells]
 
@@ -70,12 +70,12 @@ def measure(binary: str, nodes: list[Server], words: list[str]) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--haypile", required=True)
-    parser.add_argument("--cores", default="24", help="of each node; 24 is the default for 32 CPUs")
+    parser.add_argument("--cores", type=int, default=24, help="of each node; 24 is the default for 32 CPUs")
     parser.add_argument("--seconds", default="15", help="of each load")
     options = parser.parse_args()
     ports = [free_port() for _ in range(3)]
     url = f"haypile://{','.join(f'127.0.0.1:{port}' for port in ports)}/threads"
-    server = [options.haypile, "server", "--admin-bind", "", "--cores", options.cores, "--memory-budget", "3GiB", "--cluster", url]
+    server = [options.haypile, "server", "--admin-bind", "", "--cores", str(options.cores), "--memory-budget", "3GiB", "--cluster", url]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         nodes = []
         for port in ports:
@@ -87,7 +87,7 @@ def main() -> None:
         print(f"| Load | Commands | {' | '.join(KINDS)} |\n{'|---' * (len(KINDS) + 2)}|")
         for name, words in LOADS.items():
             size = ["-c", "100", "-r", "1000000", "-d", "200", "--seconds", options.seconds]
-            print(f"| {name} | {' | '.join(measure(options.haypile, nodes, [*size, *words]))} |", flush=True)
+            print(f"| {name} | {' | '.join(measure(options.haypile, nodes, options.cores, [*size, *words]))} |", flush=True)
 
 
 if __name__ == "__main__":
