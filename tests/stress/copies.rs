@@ -135,6 +135,10 @@ impl Moment {
         eventually("the clock goes on", || seconds_at(primary) > second);
         Moment(second, lasting(primary))
     }
+
+    pub fn is_archived(&self, primary: &Server) -> bool {
+        primary.client().info("archive_until") >= self.0
+    }
 }
 
 /// Until the archive can restore the present.

@@ -352,6 +352,10 @@ impl Service {
             (self.troubles.damaged, self.troubles.has_full_sync) = (Some(node), true);
             damage::strike(self.trouble(node), extension, seed);
         } else if is_calm && (extension == "log" || self.nodes.len() > 1) {
+            // Damage of the log leaves a gap from where the archive is until its next base.
+            let primary = &self.nodes[self.primary];
+            self.moment
+                .take_if(|moment| extension == "log" && node == self.primary && !moment.is_archived(primary));
             damage::strike(self.trouble(node), extension, seed);
             recovers("damage heals", || damage::scrub(&self.nodes[node]));
         }
