@@ -16,10 +16,9 @@ use crate::common::workers::Lendable;
 use crate::full_sync::copies::{CopyRequester, CopyWanted, StartedCopy};
 use crate::full_sync::reader::Chunk;
 use crate::full_sync::shared_copy::Consumer;
-use haypile_base::buggify;
 use haypile_base::clock::steady_ms;
 use haypile_base::invariant;
-use haypile_base::knobs::Knob;
+use haypile_base::knobs::{self, Knob};
 use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
@@ -29,6 +28,7 @@ use haypile_engine::scheduler::messages::{Replicate, Replicated, ReplicationSnap
 use haypile_replication::protocol::handshake::{Extras, Subscriber};
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::primary::{Action, Event, LogCheck, Primary, Settings, Stage};
+use haypile_replication::protocol::read::{Read, Unsent};
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::{LogError, Lsn};
@@ -120,9 +120,9 @@ struct ReplicaLink {
     ticket: u64,
     wire: Lendable<Wire>,
     machine: Lendable<Primary>,
-    due: logs::Due,
-    /// By shard. None while that log is being read.
-    logs: Vec<Option<Box<LogCursor>>>,
+    logs: logs::LogReader,
+    /// They wait for `send_records`, since they may open the window for many records.
+    acknowledgements: Vec<Event>,
     published: Vec<Lsn>,
     /// Slots that are to be copied, until their shard's snapshot arrives.
     wanted: FxHashMap<ShardId, CopyWanted>,
@@ -184,8 +184,8 @@ impl ReplicaLink {
         }
         ReplicaLink {
             machine: Lendable::new(machine),
-            due: logs::Due::default(),
-            logs: node.logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect(),
+            logs: logs::LogReader::new(context.clone(), result_sender.clone()),
+            acknowledgements: Vec::new(),
             published: vec![Lsn::ZERO; shards],
             wanted: FxHashMap::default(),
             copies: FxHashMap::default(),
@@ -319,7 +319,7 @@ impl ReplicaLink {
                 self.refuse(why.into());
             }
             match message {
-                Message::Ack { .. } => self.due.acknowledgements.push(Event::Received(message)),
+                Message::Ack { .. } => self.acknowledgements.push(Event::Received(message)),
                 message => self.handle(Event::Received(message)),
             }
         }
@@ -348,27 +348,6 @@ impl ReplicaLink {
         if has_grown {
             self.handle(Event::AllPublished);
         }
-    }
-
-    /// Must be asked before each event for the state machine.
-    fn must_end(&mut self) -> bool {
-        if self.placed != self.context.cores.placements.count() {
-            // A link decides when it begins which shard's log has the records of a slot.
-            self.closed = Some("slots have moved between the shards of this node".into());
-        }
-        if buggify!(DropLink) {
-            Knob::DropLink.make_rarer();
-            self.closed = Some("HAYPILE_KNOBS has drop-link".into());
-        }
-        if self.failed.len() != self.context.cores.published.disks.failed_count() {
-            self.closed = Some("a disk of this node has failed".into());
-        }
-        if let Some(node) = self.machine.node().filter(|_| !self.attached.is_capture)
-            && self.context.offer.withholds(node, self.machine.slots().map(Arc::as_ref))
-        {
-            self.closed = Some("this node has begun a full sync".into());
-        }
-        self.closed.is_some()
     }
 
     fn handle(&mut self, event: Event) {
@@ -503,6 +482,54 @@ impl ReplicaLink {
         });
     }
 
+    fn request_read(&mut self, shard: ShardId, from: Lsn, bytes: usize) {
+        let at = usize::from(shard.0);
+        invariant!(
+            self.attached.needs[at].is_some_and(|kept| kept <= from),
+            "{from:?} is retained while it is read"
+        );
+        self.logs.request(shard, (from, self.published[at]), bytes, self.machine.collector(shard));
+    }
+
+    /// Sends all that the windows allow, but for what must be read from the disk. Few records are only queued.
+    async fn send_records(&mut self) -> Result<(), LinkError> {
+        while !self.logs.is_idle() || !self.acknowledgements.is_empty() {
+            let (mut events, mut reads) = (std::mem::take(&mut self.acknowledgements), Vec::new());
+            for (shard, unsent, end) in self.logs.read().await {
+                if knobs::are_on() {
+                    self.check_read(shard, &unsent);
+                }
+                match end {
+                    Ok(ReadEnd::UpTo(upto)) => reads.push(Read { shard, unsent, upto }),
+                    Ok(ReadEnd::Gone) => self.handle(Event::Gone { shard }),
+                    Err(error) => self.cannot_read(shard, &error),
+                }
+            }
+            let read_bytes: u64 = reads.iter().flat_map(|read| &read.unsent).map(Unsent::size_bytes).sum();
+            events.extend((!reads.is_empty()).then_some(Event::Reads(reads)));
+            if self.must_end() {
+                break;
+            }
+            let bytes = (read_bytes + self.machine.held_bytes()) as usize;
+            let (mut machine, mut wire) = (self.machine.lend(), self.wire.lend());
+            let job = move || (logs::send(&mut machine, &mut wire, events), machine, wire);
+            let left;
+            (left, self.machine, self.wire) = self.context.workers.run(bytes, job).await;
+            let mut answers = Vec::new();
+            left?.into_iter().for_each(|action| self.perform(action, &mut answers));
+            answers.into_iter().for_each(|event| self.handle(event));
+        }
+        Ok(())
+    }
+
+    /// Writes as much as the socket takes.
+    async fn flush(&mut self) -> Result<(), LinkError> {
+        let (bytes, mut wire) = (self.wire.unsent_bytes(), self.wire.lend());
+        let result;
+        (result, self.wire) = self.context.workers.run(bytes, move || (wire.flush(), wire)).await;
+        result
+    }
+
     /// Ends the link. The next link will copy what this one could not read from the log.
     fn cannot_read(&mut self, shard: ShardId, error: &LogError) {
         self.context.cores.leave_segment(shard, error);
@@ -538,7 +565,7 @@ impl ReplicaLink {
             TaskResult::TriedRewinds(_, Err(why)) => self.refuse(why),
             TaskResult::Chunk(shard, chunks, chunk) => self.copied(shard, chunks, chunk),
             TaskResult::Committed(ends) => self.wire.queue(&self.first_beat.with_ends(ends)),
-            TaskResult::Read(read) => self.due.done.push(read),
+            TaskResult::Read(read) => self.logs.note_done(read),
         }
     }
 

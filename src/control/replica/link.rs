@@ -11,7 +11,7 @@ use crate::common::cores::{Answer, Cores, ShardState};
 use crate::common::latches::{Latches, MultiShardRecords};
 use crate::common::relay::Relay;
 use crate::common::wire::{LinkError, Wire};
-use crate::common::workers::{Lendable, Workers};
+use crate::common::workers::{Lendable, Workers, short_job_bytes};
 use crate::redis::from_redis;
 use connect::{Attempt, Greeted, NoLink};
 use divergence::KnownPrimary;
@@ -25,9 +25,10 @@ use haypile_engine::scheduler::messages::{Replicate, Replicated, SlotPosition};
 use haypile_io::peer::CONNECT_WAIT;
 use haypile_replication::protocol::replica::{Action, Event, Replica, Settings};
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
+use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::Lsn;
 use partition::Partition;
-use receive::Pending;
+use receive::{Pending, READ_MAX_BYTES, Received};
 use requests::{Queued, RewindRecords, ShardRequests};
 use side_messages::SideMessages;
 use std::cell::RefCell;
@@ -322,44 +323,11 @@ impl PrimaryLink {
         following.run(stopped).await;
     }
 
-    /// Empties slots, as if they had never been written.
-    async fn discard(&mut self, discard: Discard) {
-        if matches!(discard, Discard::Nothing) {
-            return;
-        }
-        self.forget_offset();
-        let mut emptied = Vec::new();
-        for (_, mut positions, _) in self.cores.all_states().await {
-            positions.retain(|at| discard.hits(at, self.slots.as_ref()));
-            positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
-            emptied.push(positions);
-        }
-        if emptied.iter().any(|positions| !positions.is_empty())
-            && let Err(why) = self.begin_full_sync().await
-        {
-            // Discarding may be how the disk gets free space.
-            tracing::warn!(why, "slots are emptied although clients can still read them");
-        }
-        self.cores
-            .ask_each(|shard| Replicate::Adopt(std::mem::take(&mut emptied[usize::from(shard.0)])))
-            .await;
-    }
-
     /// Must be called before data that the saved offset counts is dropped or replaced.
     fn forget_offset(&mut self) {
         if let Some(saved) = &mut self.saved_offset {
             saved.forget();
             self.facts.borrow_mut().offset = 0;
-        }
-    }
-
-    /// Must be called before data changes. The offset is not forgotten as soon as another node answers at the address,
-    /// because that node may be rejected.
-    fn forget_offset_of_other(&mut self) {
-        if let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
-            && saved.is_of_other(&node)
-        {
-            self.forget_offset();
         }
     }
 
@@ -369,6 +337,64 @@ impl PrimaryLink {
             && let Some((node, offset)) = self.machine.primary().zip(self.machine.offset())
         {
             saved.note(&node, offset, self.machine.own_ends());
+        }
+    }
+
+    async fn take_messages(&mut self) {
+        if let Err(error) = self.read_messages().await {
+            self.lost(&error.to_string());
+        }
+    }
+
+    async fn read_messages(&mut self) -> Result<(), LinkError> {
+        let Some(wire) = &mut self.wire else { return Ok(()) };
+        let count = wire.read_at_most(short_job_bytes())?;
+        if count == 0 {
+            return wire.flush();
+        }
+        let (mut may_have_more, mut ended) = (count == short_job_bytes(), Ok(()));
+        self.handle(Event::Heard);
+        while let Some(mut wire) = self.wire.take() {
+            let (bytes, reads) = (wire.undecoded_bytes(), std::mem::take(&mut may_have_more));
+            let (mut machine, mut pending) = (self.machine.lend(), std::mem::take(&mut self.pending));
+            let job = move || {
+                let mut received = Received::default();
+                // An error of the socket comes after what was read before it.
+                let read = if reads { wire.read_all(READ_MAX_BYTES) } else { Ok(()) };
+                let taken = received.take(&mut wire, &mut machine, &mut pending);
+                (received, (taken, read), machine, pending, Some(wire))
+            };
+            let (received, (taken, read));
+            (received, (taken, read), self.machine, self.pending, self.wire) =
+                self.workers.run(bytes, job).await;
+            let Received { has_records, to_check, actions, message } = received;
+            if has_records {
+                self.forget_offset_of_other();
+            }
+            to_check.iter().for_each(|batch| self.check_batch(batch));
+            actions.into_iter().for_each(|action| self.perform(action));
+            taken?;
+            ended = ended.and(read);
+            let Some(message) = message else { break };
+            self.take_message(message).await;
+        }
+        if self.wire.is_some() { ended } else { Ok(()) }
+    }
+
+    async fn take_message(&mut self, message: Message) {
+        match message {
+            Message::Welcome { node, .. }
+                if self.slots.as_ref().is_some_and(|slots| self.primaries.rule_out(&node, slots)) =>
+            {
+                self.lost("another node has the address of the primary");
+            }
+            Message::CopyBegin { ref slots, .. } => match self.begin_copy(slots).await {
+                Ok(()) => self.handle(Event::Received(message)),
+                Err(why) => self.lost(&why),
+            },
+            Message::Functions { dump } => self.side_messages.take_functions(dump),
+            Message::Publish(message) => self.side_messages.take_publication(&self.machine, message),
+            message => self.handle(Event::Received(message)),
         }
     }
 

@@ -8,8 +8,6 @@ pub mod calls;
 pub mod multi_shard;
 pub mod replication;
 pub mod requests;
-#[doc(hidden)]
-pub mod run;
 pub mod tracking;
 pub mod waiting;
 

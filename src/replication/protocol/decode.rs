@@ -17,7 +17,7 @@ use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::scheduler::messages::SlotPosition;
-use haypile_engine::scheduler::messages::run::{Run, RunSlot};
+use haypile_engine::scheduler::messages::replication::run::{Run, RunSlot};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::Entry;
 use haypile_storage::store::varint;

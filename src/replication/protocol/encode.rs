@@ -18,7 +18,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::entropy;
 use haypile_engine::scheduler::messages::SlotPosition;
-use haypile_engine::scheduler::messages::run::{Run, RunSlot};
+use haypile_engine::scheduler::messages::replication::run::{Run, RunSlot};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::varint;
 

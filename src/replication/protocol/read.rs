@@ -9,7 +9,7 @@ use haypile_base::limits::REPLICA_SHARE_MIN_BYTES;
 use haypile_base::limits::cores::REPLICA_RUN_BYTES;
 use haypile_base::slot::ShardId;
 use haypile_engine::routing::placement::Placement;
-use haypile_engine::scheduler::messages::run::{Run, RunBuilder};
+use haypile_engine::scheduler::messages::replication::run::{Run, RunBuilder};
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{Origin, Outline, origin, outline};
 use rustc_hash::FxHashSet;

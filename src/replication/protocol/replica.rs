@@ -17,7 +17,7 @@ use haypile_base::limits::{REPLICA_HEARTBEAT_MS, REPLICA_PAUSE_MAX_MS, REPLICA_P
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
-use haypile_engine::scheduler::messages::run::Run;
+use haypile_engine::scheduler::messages::replication::run::Run;
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::Lsn;
 use haypile_storage::store::Entry;

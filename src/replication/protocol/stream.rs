@@ -16,7 +16,7 @@ use haypile_base::slot::ShardId;
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::messages::replication::TransactionNumbers;
-use haypile_engine::scheduler::messages::run::Run;
+use haypile_engine::scheduler::messages::replication::run::Run;
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::store::effects::{Origin, has_patches, origin};
 use rustc_hash::FxHashSet;

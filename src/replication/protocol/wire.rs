@@ -12,7 +12,7 @@ use haypile_base::slot::set::TableSlots;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_engine::routing::placement::Placement;
 use haypile_engine::scheduler::messages::SlotPosition;
-use haypile_engine::scheduler::messages::run::Run;
+use haypile_engine::scheduler::messages::replication::run::Run;
 use haypile_storage::binlog::{Lsn, Touch};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! checks their status and distinguishes `End` from `Miss`.
 
 mod due;
+mod generations;
 
 use super::StoreError;
 use super::damage::lost::Lost;
@@ -379,31 +380,13 @@ impl<'d> View<'d> {
         self.generations_except(|_| false)
     }
 
-    /// Internal: like `generations`, without the known ones. Those that follow each other cost one seek together.
+    /// Internal: like `generations`, without the known ones.
     #[doc(hidden)]
     pub fn generations_except(
         &self,
         is_known: impl Fn(Generation) -> bool,
     ) -> Result<Vec<Generation>, StoreError> {
-        let unknown_from = |mut generation: Generation| {
-            while is_known(generation) {
-                generation = generation.next();
-            }
-            generation
-        };
-        let mut found = Vec::new();
-        for family in self.db.existing(Family::OF_SLOTS) {
-            let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), self.options());
-            iter.seek(prefix(unknown_from(Generation::FIRST)));
-            while let Some((generation, _)) = key_behind_voids(&mut iter).and_then(split_row_key) {
-                found.extend((!is_known(generation)).then_some(generation));
-                iter.seek(prefix(unknown_from(generation.next())));
-            }
-            iter.status().map_err(StoreError::of("looking for generations"))?;
-        }
-        found.sort_unstable();
-        found.dedup();
-        Ok(found)
+        generations::unknown(self, is_known)
     }
 
     /// The key of the first element from `from` up to `to`, exclusive.

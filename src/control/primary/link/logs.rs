@@ -4,21 +4,24 @@
 //! The replication thread goes on meanwhile, so the node may change its roles. That is safe, because a job sends only what
 //! was published when the link was last checked. To the replica it is as if the network had delayed those records.
 
-use super::{ReplicaLink, TaskResult};
+use super::TaskResult;
 use crate::common::log_reader::{LogCursor, ReadEnd, owned};
 use crate::common::wire::{LinkError, Wire};
 use crate::common::workers::short_job_bytes;
+use crate::primary::context::PrimaryContext;
 use crate::primary::failed_disk;
 use crate::primary::log_tail::{LogTail, LogTails};
+use haypile_base::limits;
 use haypile_base::slot::ShardId;
 use haypile_base::util::locked;
-use haypile_base::{invariant, knobs, limits};
 use haypile_engine::scheduler::published::Published;
 use haypile_replication::protocol::primary::{Action, Event, LogRecord, Primary};
-use haypile_replication::protocol::read::{Collector, Read, Unsent};
+use haypile_replication::protocol::read::{Collector, Unsent};
 use haypile_replication::protocol::wire::Message;
 use haypile_storage::binlog::{LogError, Lsn};
+use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 
 /// This many of the last records of a log are assumed to be in the page cache.
@@ -29,18 +32,20 @@ const RECORD_BYTES: usize = 256;
 /// Reads are divided among workers only so far that each gets the work of so many short jobs.
 const SHORT_JOBS_PER_WORKER: usize = 8;
 
-/// What waits for `send_records`.
-#[derive(Default)]
-pub(super) struct Due {
-    pub requested: Vec<LogRead>,
-    /// Reads that had to wait for the disk.
-    pub done: Vec<ReadDone>,
-    /// These may open the window for many records.
-    pub acknowledgements: Vec<Event>,
+/// Reads the logs for one link.
+pub(super) struct LogReader {
+    context: Rc<PrimaryContext>,
+    result_sender: UnboundedSender<TaskResult>,
+    /// When the link began. It ends if there are more.
+    failed_disks: usize,
+    /// By shard. None while that log is being read.
+    cursors: Vec<Option<Box<LogCursor>>>,
+    requested: Vec<LogRead>,
+    done: Vec<ReadDone>,
 }
 
 /// An `Action::Read`, with all that it needs.
-pub(super) struct LogRead {
+struct LogRead {
     shard: ShardId,
     from: Lsn,
     bytes: usize,
@@ -100,54 +105,48 @@ impl LogRead {
     }
 }
 
-impl ReplicaLink {
-    pub(super) fn request_read(&mut self, shard: ShardId, from: Lsn, bytes: usize) {
-        let at = usize::from(shard.0);
-        invariant!(
-            self.attached.needs[at].is_some_and(|kept| kept <= from),
-            "{from:?} is retained while it is read"
-        );
-        let log = self.logs[at].take().expect("a log is read once at a time");
-        let (published, collector) = (self.published[at], self.machine.collector(shard));
-        self.due.requested.push(LogRead { shard, from, bytes, published, log, collector });
+impl LogReader {
+    pub fn new(context: Rc<PrimaryContext>, result_sender: UnboundedSender<TaskResult>) -> LogReader {
+        let (logs, disks) = (&context.cores.node.logs, &context.cores.published.disks);
+        let cursors = logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect();
+        let failed_disks = disks.failed_count();
+        LogReader { context, result_sender, failed_disks, cursors, requested: Vec::new(), done: Vec::new() }
     }
 
-    /// Sends all that the windows allow, but for what must be read from the disk. Few records are only queued.
-    pub(super) async fn send_records(&mut self) -> Result<(), LinkError> {
-        loop {
-            let Due { requested, mut done, acknowledgements: mut events } = std::mem::take(&mut self.due);
-            if requested.is_empty() && done.is_empty() && events.is_empty() {
-                return Ok(());
+    pub fn request(
+        &mut self,
+        shard: ShardId,
+        (from, published): (Lsn, Lsn),
+        bytes: usize,
+        collector: Collector,
+    ) {
+        let log = self.cursors[usize::from(shard.0)].take().expect("a log is read once at a time");
+        self.requested.push(LogRead { shard, from, bytes, published, log, collector });
+    }
+
+    /// Takes a read that had to wait for the disk.
+    pub fn note_done(&mut self, read: ReadDone) {
+        self.done.push(read);
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.requested.is_empty() && self.done.is_empty()
+    }
+
+    /// Does the requested reads, and returns all that have ended.
+    pub async fn read(&mut self) -> Vec<(ShardId, Vec<Unsent>, Result<ReadEnd, LogError>)> {
+        let requested = std::mem::take(&mut self.requested);
+        for tried in self.read_cached(requested).await {
+            match tried {
+                Tried::Done(read) => self.done.push(read),
+                Tried::NeedsDisk(read) => self.read_from_disk(read),
             }
-            for tried in self.read_cached(requested).await {
-                match tried {
-                    Tried::Done(read) => done.push(read),
-                    Tried::NeedsDisk(read) => self.read_from_disk(read),
-                }
-            }
-            let reads: Vec<Read> = done.into_iter().filter_map(|done| self.has_read(done)).collect();
-            let read_bytes: u64 = reads.iter().flat_map(|read| &read.unsent).map(Unsent::size_bytes).sum();
-            events.extend((!reads.is_empty()).then_some(Event::Reads(reads)));
-            if self.must_end() {
-                return Ok(());
-            }
-            let bytes = (read_bytes + self.machine.held_bytes()) as usize;
-            let (mut machine, mut wire) = (self.machine.lend(), self.wire.lend());
-            let job = move || (send(&mut machine, &mut wire, events), machine, wire);
-            let left;
-            (left, self.machine, self.wire) = self.context.workers.run(bytes, job).await;
-            let mut answers = Vec::new();
-            left?.into_iter().for_each(|action| self.perform(action, &mut answers));
-            answers.into_iter().for_each(|event| self.handle(event));
         }
-    }
-
-    /// Writes as much as the socket takes.
-    pub(super) async fn flush(&mut self) -> Result<(), LinkError> {
-        let (bytes, mut wire) = (self.wire.unsent_bytes(), self.wire.lend());
-        let result;
-        (result, self.wire) = self.context.workers.run(bytes, move || (wire.flush(), wire)).await;
-        result
+        let take_back = |ReadDone { shard, log, unsent, end }| {
+            self.cursors[usize::from(shard.0)] = Some(log);
+            (shard, unsent, end)
+        };
+        self.done.drain(..).map(take_back).collect()
     }
 
     async fn read_cached(&self, reads: Vec<LogRead>) -> Vec<Tried> {
@@ -166,7 +165,7 @@ impl ReplicaLink {
         if !long.is_empty() {
             let disks = &self.context.cores.published.disks;
             let disk_fails = async {
-                while disks.failed_count() == self.failed.len() {
+                while disks.failed_count() == self.failed_disks {
                     sleep(limits::REPLICA_TICK).await;
                 }
             };
@@ -209,24 +208,14 @@ impl ReplicaLink {
         let job = move || drop(result_sender.send(TaskResult::Read(read.read_files(&published))));
         drop(tokio::task::spawn_blocking(job));
     }
-
-    /// None if the link ends.
-    fn has_read(&mut self, ReadDone { shard, log, unsent, end }: ReadDone) -> Option<Read> {
-        self.logs[usize::from(shard.0)] = Some(log);
-        if knobs::are_on() {
-            self.check_read(shard, &unsent);
-        }
-        match end {
-            Ok(ReadEnd::UpTo(upto)) => return Some(Read { shard, unsent, upto }),
-            Ok(ReadEnd::Gone) => self.handle(Event::Gone { shard }),
-            Err(error) => self.cannot_read(shard, &error),
-        }
-        None
-    }
 }
 
 /// Sends the records that these events allow. Returns the other actions, of which none must precede a record.
-fn send(machine: &mut Primary, wire: &mut Wire, events: Vec<Event>) -> Result<Vec<Action>, LinkError> {
+pub(super) fn send(
+    machine: &mut Primary,
+    wire: &mut Wire,
+    events: Vec<Event>,
+) -> Result<Vec<Action>, LinkError> {
     let (mut actions, mut left) = (Vec::new(), Vec::new());
     events.into_iter().for_each(|event| machine.handle(event, &mut actions));
     for action in actions {

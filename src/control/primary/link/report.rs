@@ -4,12 +4,14 @@ use super::ReplicaLink;
 use crate::primary::committed::FirstBeat;
 use bytes::Bytes;
 use haypile_base::clock::steady_ms;
+use haypile_base::knobs::Knob;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set::{self, TableSlots};
-use haypile_base::{invariant, knobs, limits};
+use haypile_base::{buggify, invariant, knobs, limits};
 use haypile_replication::protocol::primary::{Lag, Stage};
 use haypile_replication::protocol::read::Unsent;
 use haypile_storage::binlog::{Lsn, Touch};
+use std::sync::Arc;
 
 impl ReplicaLink {
     /// Reports the replica's state to `Replicas`, if it has changed.
@@ -65,6 +67,27 @@ impl ReplicaLink {
             (attached.facts.behind, attached.facts.unacknowledged_bytes) = (records, bytes);
             self.context.replicas.note(self.ticket, self.attached.clone());
         }
+    }
+
+    /// Must be asked before each event for the state machine.
+    pub(super) fn must_end(&mut self) -> bool {
+        if self.placed != self.context.cores.placements.count() {
+            // A link decides when it begins which shard's log has the records of a slot.
+            self.closed = Some("slots have moved between the shards of this node".into());
+        }
+        if buggify!(DropLink) {
+            Knob::DropLink.make_rarer();
+            self.closed = Some("HAYPILE_KNOBS has drop-link".into());
+        }
+        if self.failed.len() != self.context.cores.published.disks.failed_count() {
+            self.closed = Some("a disk of this node has failed".into());
+        }
+        if let Some(node) = self.machine.node().filter(|_| !self.attached.is_capture)
+            && self.context.offer.withholds(node, self.machine.slots().map(Arc::as_ref))
+        {
+            self.closed = Some("this node has begun a full sync".into());
+        }
+        self.closed.is_some()
     }
 
     /// These slots are copied in full.

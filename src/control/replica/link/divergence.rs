@@ -13,6 +13,7 @@ use crate::common::join::join_all;
 use crate::common::latches;
 use crate::common::snapshot::snapshot;
 use crate::primary::audit;
+use crate::replica::discard::Discard;
 use crate::replica::dropped::{self, Log, SavedTails};
 use crate::replica::incomplete::Accepted;
 use crate::replica::patched_values::Snapshots;
@@ -23,7 +24,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{ShardId, TableId};
 use haypile_base::sometimes;
 use haypile_engine::scheduler::incomplete::Incomplete;
-use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
+use haypile_engine::scheduler::messages::{Replicate, ShardBatch, SlotPosition};
 use haypile_replication::protocol::history::Diverged;
 use haypile_replication::protocol::position::Positions;
 use haypile_replication::protocol::replica::{Action, Event};
@@ -130,6 +131,39 @@ impl PrimaryLink {
             );
         }
         audit::log_record(&batch.touches, &batch.body);
+    }
+
+    /// Empties slots, as if they had never been written.
+    pub(super) async fn discard(&mut self, discard: Discard) {
+        if matches!(discard, Discard::Nothing) {
+            return;
+        }
+        self.forget_offset();
+        let mut emptied = Vec::new();
+        for (_, mut positions, _) in self.cores.all_states().await {
+            positions.retain(|at| discard.hits(at, self.slots.as_ref()));
+            positions.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
+            emptied.push(positions);
+        }
+        if emptied.iter().any(|positions| !positions.is_empty())
+            && let Err(why) = self.begin_full_sync().await
+        {
+            // Discarding may be how the disk gets free space.
+            tracing::warn!(why, "slots are emptied although clients can still read them");
+        }
+        self.cores
+            .ask_each(|shard| Replicate::Adopt(std::mem::take(&mut emptied[usize::from(shard.0)])))
+            .await;
+    }
+
+    /// Must be called before data changes. The offset is not forgotten as soon as another node answers at the address,
+    /// because that node may be rejected.
+    pub(super) fn forget_offset_of_other(&mut self) {
+        if let Some((saved, node)) = self.saved_offset.as_ref().zip(self.machine.primary())
+            && saved.is_of_other(&node)
+        {
+            self.forget_offset();
+        }
     }
 
     /// A full sync neither harms nor completes the slots that the primary does not offer.

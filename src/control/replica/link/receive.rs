@@ -3,19 +3,17 @@
 //! The worker only changes the state machine. The link passes the records on afterwards, so to the rest of the node it is as
 //! if they had arrived then.
 
-use super::PrimaryLink;
-use crate::common::wire::{LinkError, Wire};
-use crate::common::workers::short_job_bytes;
+use crate::common::wire::Wire;
 use haypile_base::knobs;
 use haypile_base::slot::ShardId;
 use haypile_engine::scheduler::messages::ShardBatch;
-use haypile_engine::scheduler::messages::run::Run;
+use haypile_engine::scheduler::messages::replication::run::Run;
 use haypile_replication::protocol::decode::WireError;
 use haypile_replication::protocol::replica::{Action, Event, Replica};
 use haypile_replication::protocol::wire::Message;
 
 /// A job reads about so much. The link then sends acknowledgements, and the shards get to work.
-const READ_MAX_BYTES: usize = 1 << 20;
+pub(super) const READ_MAX_BYTES: usize = 1 << 20;
 
 /// The records that have not been sent to the shards yet, by shard. Each shard's runs precede its batches.
 #[derive(Default)]
@@ -51,78 +49,18 @@ impl Pending {
 
 /// What a job leaves to the link.
 #[derive(Default)]
-struct Received {
-    has_records: bool,
+pub(super) struct Received {
+    pub has_records: bool,
     /// Copies of the records, under `HAYPILE_KNOBS`.
-    to_check: Vec<ShardBatch>,
-    actions: Vec<Action>,
+    pub to_check: Vec<ShardBatch>,
+    pub actions: Vec<Action>,
     /// The job has stopped at this message.
-    message: Option<Message>,
-}
-
-impl PrimaryLink {
-    pub(super) async fn take_messages(&mut self) {
-        if let Err(error) = self.read_messages().await {
-            self.lost(&error.to_string());
-        }
-    }
-
-    async fn read_messages(&mut self) -> Result<(), LinkError> {
-        let Some(wire) = &mut self.wire else { return Ok(()) };
-        let count = wire.read_at_most(short_job_bytes())?;
-        if count == 0 {
-            return wire.flush();
-        }
-        let (mut may_have_more, mut ended) = (count == short_job_bytes(), Ok(()));
-        self.handle(Event::Heard);
-        while let Some(mut wire) = self.wire.take() {
-            let (bytes, reads) = (wire.undecoded_bytes(), std::mem::take(&mut may_have_more));
-            let (mut machine, mut pending) = (self.machine.lend(), std::mem::take(&mut self.pending));
-            let job = move || {
-                let mut received = Received::default();
-                // An error of the socket comes after what was read before it.
-                let read = if reads { wire.read_all(READ_MAX_BYTES) } else { Ok(()) };
-                let taken = received.take(&mut wire, &mut machine, &mut pending);
-                (received, (taken, read), machine, pending, Some(wire))
-            };
-            let (received, (taken, read));
-            (received, (taken, read), self.machine, self.pending, self.wire) =
-                self.workers.run(bytes, job).await;
-            let Received { has_records, to_check, actions, message } = received;
-            if has_records {
-                self.forget_offset_of_other();
-            }
-            to_check.iter().for_each(|batch| self.check_batch(batch));
-            actions.into_iter().for_each(|action| self.perform(action));
-            taken?;
-            ended = ended.and(read);
-            let Some(message) = message else { break };
-            self.take_message(message).await;
-        }
-        if self.wire.is_some() { ended } else { Ok(()) }
-    }
-
-    async fn take_message(&mut self, message: Message) {
-        match message {
-            Message::Welcome { node, .. }
-                if self.slots.as_ref().is_some_and(|slots| self.primaries.rule_out(&node, slots)) =>
-            {
-                self.lost("another node has the address of the primary");
-            }
-            Message::CopyBegin { ref slots, .. } => match self.begin_copy(slots).await {
-                Ok(()) => self.handle(Event::Received(message)),
-                Err(why) => self.lost(&why),
-            },
-            Message::Functions { dump } => self.side_messages.take_functions(dump),
-            Message::Publish(message) => self.side_messages.take_publication(&self.machine, message),
-            message => self.handle(Event::Received(message)),
-        }
-    }
+    pub message: Option<Message>,
 }
 
 impl Received {
     /// Handles the messages that were read, up to one that needs the link.
-    fn take(
+    pub fn take(
         &mut self,
         wire: &mut Wire,
         machine: &mut Replica,

@@ -2,7 +2,9 @@
 //!
 //! `scheduler/replication.rs` is the owner's side.
 
-use super::run::Run;
+#[doc(hidden)]
+pub mod run;
+
 use crate::shard::call::MultiShardId;
 use crate::shard::flush_space::FlushSpace;
 use crate::shard::snapshot::ReaderGuard;
@@ -13,6 +15,7 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{CoreId, ShardId, Slot, TableId};
 use haypile_storage::binlog::{DiskFile, LogFiles, Lsn, Touch};
 use haypile_storage::store::{Closing, Entry, Generation, LiveFiles, Reader, Repairs, Store};
+use run::Run;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -53,7 +56,7 @@ impl ShardBatch {
     }
 }
 
-pub(super) fn is_large(operations: usize, body_bytes: usize) -> bool {
+fn is_large(operations: usize, body_bytes: usize) -> bool {
     operations > Knob::CommitOps.lower(COMMIT_OPS_MAX)
         || body_bytes > Knob::CommitPieceBytes.lower(COMMIT_PIECE_BYTES)
 }

@@ -15,7 +15,7 @@ use haypile_base::limits::{
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
-use haypile_engine::scheduler::messages::run::{Run, RunSlot};
+use haypile_engine::scheduler::messages::replication::run::{Run, RunSlot};
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{BodyReader, Operation};

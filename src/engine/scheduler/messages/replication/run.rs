@@ -5,7 +5,7 @@
 //! and its body. The numbers are its LSN less that of the run's first record, the place of its slot in `Run::slots`, and
 //! the length of the body.
 
-use super::replication::{ShardBatch, is_large};
+use super::{ShardBatch, is_large};
 use bytes::Bytes;
 use haypile_base::invariant;
 use haypile_base::slot::{ShardId, Slot, TableId};
