@@ -25,12 +25,18 @@ pub const CALLS_MAX_BYTES: usize = 64 << 10;
 /// The most timers that a core keeps for further commands.
 pub const SPARE_TIMERS_MAX: usize = 256;
 
-/// The replication thread itself handles less data than this at once, since waking a worker would cost as much.
-pub const REPLICA_SHORT_JOB_BYTES: usize = 16 << 10;
+/// Replication gets at most one CPU of its own for so many cores.
+pub const CORES_PER_REPLICATION_CPU: usize = 8;
 /// A run of records ends once it has so many bytes. A core decodes a whole run in one turn.
 pub const REPLICA_RUN_BYTES: usize = 64 << 10;
 
-/// The threads that read, send and receive records for the replication thread.
+/// The replication thread itself handles less data than this at once, since waking a worker would cost as much. With one
+/// CPU for both, a worker only keeps heartbeats from waiting, so it is woken for more.
+pub fn replica_short_job_bytes(cores: usize) -> usize {
+    if cores <= CORES_PER_REPLICATION_CPU { 128 << 10 } else { 16 << 10 }
+}
+
+/// Among how many workers the replication thread divides the reading of logs.
 pub fn replication_workers(cores: usize) -> usize {
     cores.div_ceil(3).clamp(1, 32)
 }

@@ -5,7 +5,7 @@
 //! to a core, and learns every fact about the cluster first.
 
 use haypile_base::knobs::Knob;
-use haypile_base::limits::cores::{REPLICA_SHORT_JOB_BYTES, replication_workers};
+use haypile_base::limits::cores::{replica_short_job_bytes, replication_workers};
 use haypile_base::sometimes;
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -18,22 +18,17 @@ const THREADS_MAX: usize = 512;
 /// It ends after so long without a job.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
-/// Jobs with fewer bytes than this are short.
-pub fn short_job_bytes() -> usize {
-    Knob::ReplicaShortJobBytes.lower(REPLICA_SHORT_JOB_BYTES)
-}
-
 #[derive(Clone)]
 pub struct Workers {
     pool: Handle,
-    count: usize,
+    cores: usize,
 }
 
 impl Workers {
     /// Dropping the runtime waits for the jobs that have begun. It is not that of the replication thread, whose blocking
     /// threads wait for disks.
     pub fn start(cores: u16) -> io::Result<(Workers, Runtime)> {
-        let (count, started) = (replication_workers(cores.into()), AtomicUsize::new(0));
+        let started = AtomicUsize::new(0);
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(THREADS_MAX)
             .thread_keep_alive(IDLE_MAX)
@@ -41,12 +36,17 @@ impl Workers {
                 format!("replication-{}", started.fetch_add(1, Ordering::Relaxed) % THREADS_MAX)
             })
             .build()?;
-        Ok((Workers { pool: runtime.handle().clone(), count }, runtime))
+        Ok((Workers { pool: runtime.handle().clone(), cores: cores.into() }, runtime))
     }
 
     /// Among how many the logs are divided, for all links together.
     pub fn count(&self) -> usize {
-        self.count
+        replication_workers(self.cores)
+    }
+
+    /// Jobs with fewer bytes than this are short.
+    pub fn short_job_bytes(&self) -> usize {
+        Knob::ReplicaShortJobBytes.lower(replica_short_job_bytes(self.cores))
     }
 
     /// The job begins at once, also if its result is awaited later.
@@ -62,7 +62,7 @@ impl Workers {
 
     /// Runs a job that handles about so many bytes. If it is short, it runs here, and no other task runs meanwhile.
     pub async fn run<T: Send + 'static>(&self, bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
-        if bytes < short_job_bytes() { job() } else { self.spawn(job).await }
+        if bytes < self.short_job_bytes() { job() } else { self.spawn(job).await }
     }
 }
 

@@ -182,9 +182,10 @@ impl ReplicaLink {
         if extras.runs {
             machine.send_runs();
         }
+        let failed = context.cores.published.disks.failed_shards();
         ReplicaLink {
             machine: Lendable::new(machine),
-            logs: logs::LogReader::new(context.clone(), result_sender.clone()),
+            logs: logs::LogReader::new(context.clone(), result_sender.clone(), failed.len()),
             acknowledgements: Vec::new(),
             published: vec![Lsn::ZERO; shards],
             wanted: FxHashMap::default(),
@@ -202,7 +203,7 @@ impl ReplicaLink {
                 ..AttachedReplica::default()
             },
             placed: context.cores.placements.count(),
-            failed: context.cores.published.disks.failed_shards(),
+            failed,
             heard: false,
             // A node that is loading serves only primaries that recover their own slots, and so have nothing of its.
             is_listed: is_capture || context.cores.published.is_loading(),
@@ -512,7 +513,8 @@ impl ReplicaLink {
             }
             let bytes = (read_bytes + self.machine.held_bytes()) as usize;
             let (mut machine, mut wire) = (self.machine.lend(), self.wire.lend());
-            let job = move || (logs::send(&mut machine, &mut wire, events), machine, wire);
+            let short_bytes = self.context.workers.short_job_bytes();
+            let job = move || (logs::send(&mut machine, &mut wire, events, short_bytes), machine, wire);
             let left;
             (left, self.machine, self.wire) = self.context.workers.run(bytes, job).await;
             let mut answers = Vec::new();

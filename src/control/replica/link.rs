@@ -11,7 +11,7 @@ use crate::common::cores::{Answer, Cores, ShardState};
 use crate::common::latches::{Latches, MultiShardRecords};
 use crate::common::relay::Relay;
 use crate::common::wire::{LinkError, Wire};
-use crate::common::workers::{Lendable, Workers, short_job_bytes};
+use crate::common::workers::{Lendable, Workers};
 use crate::redis::from_redis;
 use connect::{Attempt, Greeted, NoLink};
 use divergence::KnownPrimary;
@@ -348,11 +348,11 @@ impl PrimaryLink {
 
     async fn read_messages(&mut self) -> Result<(), LinkError> {
         let Some(wire) = &mut self.wire else { return Ok(()) };
-        let count = wire.read_at_most(short_job_bytes())?;
+        let count = wire.read_at_most(self.workers.short_job_bytes())?;
         if count == 0 {
             return wire.flush();
         }
-        let (mut may_have_more, mut ended) = (count == short_job_bytes(), Ok(()));
+        let (mut may_have_more, mut ended) = (count == self.workers.short_job_bytes(), Ok(()));
         self.handle(Event::Heard);
         while let Some(mut wire) = self.wire.take() {
             let (bytes, reads) = (wire.undecoded_bytes(), std::mem::take(&mut may_have_more));

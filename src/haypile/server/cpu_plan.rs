@@ -4,14 +4,13 @@
 //! background gets whole physical cores where it can. Cores and background are both spread evenly over the NUMA nodes.
 
 use haypile_base::config::Config;
-use haypile_base::limits::cores::COMPACTION_THREADS_MAX;
+use haypile_base::limits::cores::{COMPACTION_THREADS_MAX, CORES_PER_REPLICATION_CPU};
 use haypile_io::runtime::executor;
 use std::collections::BTreeMap;
 use std::{fmt, thread};
 
-/// Replication gets one of so many CPUs beside those of the cores to itself, and at most one for so many cores.
+/// Replication gets one of so many CPUs beside those of the cores to itself.
 const SPARE_CPUS_PER_REPLICATION_CPU: usize = 3;
-const CORES_PER_REPLICATION_CPU: usize = 8;
 /// Where all CPUs have cores, so many of them also compact, or a quarter if that is more.
 const SHARING_COMPACTIONS_MIN: usize = 4;
 

@@ -18,6 +18,8 @@ use std::sync::Arc;
 /// The approximate size of a record on the wire, without touches and body; and of a touch.
 const RECORD_BYTES: usize = 32;
 const TOUCH_BYTES: usize = 20;
+/// About the most that the three numbers of a record take in a run.
+const RUN_RECORD_BYTES: usize = 8;
 
 /// The slots whose records one stream sends.
 #[derive(Clone)]
@@ -123,12 +125,13 @@ impl Collector {
     }
 
     fn push_to_run(&mut self, shard: ShardId, (lsn, touch): (Lsn, Touch), operations: usize, body: &[u8]) {
-        let open = self.run.as_mut().filter(|run| run.size_bytes() + body.len() < REPLICA_RUN_BYTES);
+        let bytes = RUN_RECORD_BYTES + body.len();
+        let open = self.run.as_mut().filter(|run| run.size_bytes() + bytes <= REPLICA_RUN_BYTES);
         if open.is_some_and(|run| run.push(lsn, touch, operations, body)) {
             return;
         }
         self.end_run();
-        let expected = (self.published.0.saturating_sub(lsn.0) + 1).saturating_mul(body.len() as u64 + 8);
+        let expected = (self.published.0.saturating_sub(lsn.0) + 1).saturating_mul(bytes as u64);
         let capacity_bytes = expected.min(REPLICA_RUN_BYTES as u64) as usize;
         let run = self.run.insert(RunBuilder::new(shard, lsn, capacity_bytes));
         assert!(run.push(lsn, touch, operations, body), "any record can begin a run");

@@ -7,7 +7,6 @@
 use super::TaskResult;
 use crate::common::log_reader::{LogCursor, ReadEnd, owned};
 use crate::common::wire::{LinkError, Wire};
-use crate::common::workers::short_job_bytes;
 use crate::primary::context::PrimaryContext;
 use crate::primary::failed_disk;
 use crate::primary::log_tail::{LogTail, LogTails};
@@ -36,7 +35,7 @@ const SHORT_JOBS_PER_WORKER: usize = 8;
 pub(super) struct LogReader {
     context: Rc<PrimaryContext>,
     result_sender: UnboundedSender<TaskResult>,
-    /// When the link began. It ends if there are more.
+    /// As the link has counted them when it began. Reads are given up if there are more, so the link must end then.
     failed_disks: usize,
     /// By shard. None while that log is being read.
     cursors: Vec<Option<Box<LogCursor>>>,
@@ -106,10 +105,13 @@ impl LogRead {
 }
 
 impl LogReader {
-    pub fn new(context: Rc<PrimaryContext>, result_sender: UnboundedSender<TaskResult>) -> LogReader {
-        let (logs, disks) = (&context.cores.node.logs, &context.cores.published.disks);
+    pub fn new(
+        context: Rc<PrimaryContext>,
+        result_sender: UnboundedSender<TaskResult>,
+        failed_disks: usize,
+    ) -> LogReader {
+        let logs = &context.cores.node.logs;
         let cursors = logs.iter().map(|dir| Some(Box::new(LogCursor::new(dir.clone())))).collect();
-        let failed_disks = disks.failed_count();
         LogReader { context, result_sender, failed_disks, cursors, requested: Vec::new(), done: Vec::new() }
     }
 
@@ -151,7 +153,8 @@ impl LogReader {
 
     async fn read_cached(&self, reads: Vec<LogRead>) -> Vec<Tried> {
         let tails = self.context.replicas.log_tails.borrow().clone();
-        let is_short = reads.iter().map(LogRead::job_bytes).sum::<usize>() < short_job_bytes();
+        let is_short =
+            reads.iter().map(LogRead::job_bytes).sum::<usize>() < self.context.workers.short_job_bytes();
         let (mut tried, mut long) = (Vec::new(), Vec::new());
         for read in reads {
             let may_be_short = is_short && !read.log.has_open_groups();
@@ -181,8 +184,8 @@ impl LogReader {
 
     async fn read_on_workers(&self, mut reads: Vec<LogRead>, tails: Option<LogTails>) -> Vec<Tried> {
         let (workers, links) = (&self.context.workers, self.context.replicas.count());
-        let worth =
-            reads.iter().map(LogRead::job_bytes).sum::<usize>() / (SHORT_JOBS_PER_WORKER * short_job_bytes());
+        let worth = reads.iter().map(LogRead::job_bytes).sum::<usize>()
+            / (SHORT_JOBS_PER_WORKER * workers.short_job_bytes());
         let each = reads.len().div_ceil(worth.min(workers.count() / links.max(1)).max(1));
         let mut jobs = Vec::new();
         while !reads.is_empty() {
@@ -215,6 +218,7 @@ pub(super) fn send(
     machine: &mut Primary,
     wire: &mut Wire,
     events: Vec<Event>,
+    short_job_bytes: usize,
 ) -> Result<Vec<Action>, LinkError> {
     let (mut actions, mut left) = (Vec::new(), Vec::new());
     events.into_iter().for_each(|event| machine.handle(event, &mut actions));
@@ -230,7 +234,7 @@ pub(super) fn send(
         }
     }
     // Few bytes wait for the other messages of this turn, which saves a system call.
-    if wire.unsent_bytes() >= short_job_bytes() {
+    if wire.unsent_bytes() >= short_job_bytes {
         wire.flush()?;
     }
     Ok(left)
