@@ -32,7 +32,7 @@ TESTING = HAYPILE_KNOBS='' HAYPILE_BIN=$(or $(HAYPILE_BIN),$(1))
 # Where the system has no Redis, the first stage takes that of conda-forge, which needs no root.
 ANY_REDIS := PATH="$$PATH:$(dir $(HAYPILE_REDIS))"
 
-.PHONY: setup program serve cluster build deb lint library check test second-stage loom test-long stress sim yardstick fuzz
+.PHONY: setup program serve cluster build deb lint library test-programs check test second-stage loom test-long stress sim yardstick fuzz
 .PHONY: node-tools lint-tools check-tools test-tools deb-tools
 
 .DEFAULT_GOAL := build
@@ -77,6 +77,10 @@ lint: setup lint-tools
 	@.ci/scripts $(CACHE)/venv/bin
 	@cargo clippy --workspace --all-targets -- -D warnings
 
+# All that the tests need, but for the release build.
+test-programs: setup test-tools
+	@cargo test --workspace --no-run --quiet
+
 # That the library has not grown.
 library: setup
 	@.ci/library/run
@@ -104,12 +108,17 @@ SHARE ?= $(shell echo $$((0x0$$(git rev-parse HEAD:src 2>/dev/null | cut -c 1-6)
 # The tests of .config/slow-tests for which a condition on their line number holds.
 SLOW = test(/^($(shell awk '!/^[^a-z]/ && $(1)' .config/slow-tests | paste -sd '|'))$$/)
 
+# So do most tests of the second stage that crash nodes or run several. With TURNS=1 all of them run.
+TURNS := 3
+IN_TURNS = (binary(/^(cluster|durability|migration|replication)$$/) - test(/^(releases|upgrade)::/) - $(call SLOW,1))
+SECOND = $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile first --ignore-default-filter
+
 # All other tests, against the release build.
 second-stage: build test-tools loom
 	@echo "share $(SHARE) of $(SHARES) of the long tests" >&2
 	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile share --run-ignored only --partition hash:$(SHARE)/$(SHARES) --no-tests warn
-	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile first --ignore-default-filter \
-		-E 'not default() - $(call SLOW,NR % 8 != $(SHARE) % 8)'
+	@$(SECOND) -E '$(IN_TURNS) - default()' --partition hash:$$(($(SHARE) % $(TURNS) + 1))/$(TURNS)
+	@$(SECOND) -E 'not default() - $(IN_TURNS) - $(call SLOW,NR % 8 != $(SHARE) % 8)'
 
 # The models of the atomics that threads share. They are a package of their own.
 loom:
@@ -118,7 +127,7 @@ loom:
 # The tests that take minutes each, and those that look at connections and disk reads, with epoll instead of io_uring.
 test-long: build test-tools deb-tools
 	@.ci/packages systemd
-	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) -E '$(call SLOW,1)'
+	@$(call TESTING,$(OPTIMISED)) $(NEXTEST) -E '$(IN_TURNS) | $(call SLOW,1)'
 	@HAYPILE_SIMULATED=yes $(call TESTING,$(OPTIMISED)) $(NEXTEST) --profile long --run-ignored only
 	@HAYPILE_IO_BACKEND=epoll $(call TESTING,$(OPTIMISED)) $(NEXTEST) \
 		-E 'kind(test) & test(/^(clients|cold_reads|idle|connection_moves|pipelines|pubsub|replication|tls)::/)'
