@@ -77,6 +77,7 @@ named! {
     FileBytes ("file-bytes", 16_384..=1_000_000),
     FilesOpen ("files-open", 20..=40),
     ReplicaShortJobBytes ("replica-short-job-bytes", 1..=4_096),
+    StandbyLatchedBytes ("standby-latched-bytes", 1..=4_096),
 }
 
 named! {
@@ -138,6 +139,9 @@ named! {
     BlobFlushed "blob-flushed",
     RunApplied "run-applied",
     LinkOnWorker "link-on-worker",
+    StandbyLatched "standby-latched",
+    StandbyRoundDecided "standby-round-decided",
+    StandbyRoundResumed "standby-round-resumed",
 }
 
 const OFF: u64 = u64::MAX;

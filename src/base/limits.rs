@@ -17,6 +17,8 @@ pub mod large_values;
 pub mod pacing;
 #[doc(hidden)]
 pub mod patches;
+#[doc(hidden)]
+pub mod standby;
 
 pub use budget::MemoryBudget;
 use std::time::Duration;

@@ -193,7 +193,7 @@ pub(crate) fn shown(found: &BTreeMap<String, Found>) -> Result<Vec<String>, Stri
     Ok(lines)
 }
 
-/// The right to write the backups or the archive of a cluster.
+/// The right to write the backups or the archive of a cluster, or to do other work that one process does at a time.
 pub struct Lock {
     registry: AnyRegistry,
     key: String,
@@ -204,12 +204,19 @@ pub struct Lock {
 impl Lock {
     /// None if another process has it.
     pub fn take(registry: &AnyRegistry, kind: Kind) -> Result<Option<Lock>, String> {
-        let key = format!("backups/writer-of-{}", kind.word());
+        Lock::take_key(registry, format!("backups/writer-of-{}", kind.word()), kind.lease_seconds())
+    }
+
+    pub(crate) fn take_key(
+        registry: &AnyRegistry,
+        key: String,
+        lease_seconds: u32,
+    ) -> Result<Option<Lock>, String> {
         let taken = wait_for(async {
             if !registry.get(std::slice::from_ref(&key)).await?.is_empty() {
                 return Ok(None);
             }
-            let lease = registry.lease(kind.lease_seconds()).await?;
+            let lease = registry.lease(lease_seconds).await?;
             let is_taken = registry.swap(&[(&key, NEW)], &[(&key, &lease)], Some(&lease)).await;
             is_taken.map(|is_taken| is_taken.then_some(lease))
         })?;

@@ -44,6 +44,9 @@ pub async fn add_tables(
 }
 
 fn settings(found: &BTreeMap<String, Found>, map: &Map, number: TableId) -> Result<AddedTable, NotAdded> {
+    if map.standby().is_some() {
+        return Err(NotAdded::Refused("a standby has only the tables of its source".into()));
+    }
     // Silent nodes count, too, because they may come back.
     for (_, node) in entries(found).map_err(NotAdded::Refused)? {
         let address = node.address;

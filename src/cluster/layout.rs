@@ -149,7 +149,10 @@ impl RestrictedTables {
     pub fn of(map: &Map) -> RestrictedTables {
         RestrictedTables {
             single: map.tables().filter(|table| map.is_single(*table)).collect(),
-            restoring: map.tables().filter(|table| map.restore_of(*table).is_some()).collect(),
+            restoring: map
+                .tables()
+                .filter(|table| map.restore_of(*table).is_some() || map.is_copying(*table))
+                .collect(),
         }
     }
 

@@ -37,7 +37,7 @@
 //! | `plan` | the planner: which copies and primaries should move |
 //! | `balance` | when the cluster rebalances without an operator |
 //! | `orders` | operators' orders: drain, replace, move, rebalance |
-//! | `cli`, `view`, `backups`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
+//! | `cli`, `view`, `backups`, `standby`, `subcommands` | `haypile cluster`, and what other tools need in order to reach a cluster |
 //!
 //! # The map, and an election
 //!
@@ -200,6 +200,8 @@ pub mod restart;
 pub mod roles;
 pub mod shared;
 pub mod space;
+#[doc(hidden)]
+pub mod standby;
 pub mod stopping;
 pub mod subcommands;
 #[cfg(test)]

@@ -13,7 +13,7 @@ use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::slot::{Slot, TableId};
 use serde::{Deserialize, Serialize};
 use settings::Changes;
-pub use settings::Restore;
+pub use settings::{Data, Restore, Standby};
 use std::collections::BTreeMap;
 
 /// The table that every cluster has. Its number of copies and its consistency come from the nodes'
@@ -507,8 +507,9 @@ fn merge(groups: &[&ReplicaGroup]) -> Option<ReplicaGroup> {
     groups.iter().all(is_alike).then(|| ReplicaGroup { heir, epoch, since_ms, ..oldest.clone() })
 }
 
-/// The version of the stored form. Other versions are refused.
+/// The version of the stored form. Other versions are refused. A standby's keeps out the releases that would take writes.
 const FORMAT: u32 = 1;
+const FORMAT_OF_STANDBY: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct StoredMap {
@@ -575,7 +576,7 @@ impl From<Map> for StoredMap {
         });
         let (layout, max_disk_bytes) = (single.get(&FIRST).copied(), bounds.get(&FIRST).copied());
         StoredMap {
-            format: FORMAT,
+            format: if changes.standby.is_some() { FORMAT_OF_STANDBY } else { FORMAT },
             epoch,
             slots,
             layout,
@@ -594,7 +595,7 @@ impl TryFrom<StoredMap> for Map {
 
     fn try_from(stored: StoredMap) -> Result<Map, String> {
         let StoredMap { format, epoch, slots, layout, max_disk_bytes, ranges, tables, topology, .. } = stored;
-        if format != FORMAT {
+        if format != FORMAT && (format != FORMAT_OF_STANDBY || stored.changes.standby.is_none()) {
             return Err(format!("it has format {format}; this program knows {FORMAT}"));
         }
         let mut map = Map { topology, changes: stored.changes, ..Map::empty(epoch, slots, stored.others) };

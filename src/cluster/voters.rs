@@ -31,11 +31,14 @@ struct EntryWithId {
     /// Its version reads prepare records with patches.
     #[serde(default)]
     prepared_patches: bool,
+    /// Its version can be a node of a standby cluster.
+    #[serde(default)]
+    standbys: bool,
 }
 
 /// What a node writes about itself below `NODES`.
 pub fn entry_text(entry: Entry, raft_id: Option<u64>, lossy: bool) -> String {
-    to_json(&EntryWithId { entry, raft_id, lossy, unprepared: true, prepared_patches: true })
+    to_json(&EntryWithId { entry, raft_id, lossy, unprepared: true, prepared_patches: true, standbys: true })
 }
 
 fn entries_with_ids(found: &All) -> Result<BTreeMap<&str, EntryWithId>, String> {
@@ -53,6 +56,11 @@ pub fn any_lacks_unprepared(found: &All) -> Result<bool, String> {
 #[doc(hidden)]
 pub fn all_read_prepared_patches(found: &All) -> Result<bool, String> {
     Ok(entries_with_ids(found)?.values().all(|node| node.prepared_patches))
+}
+
+/// The address of a node whose version knows no standby clusters.
+pub(crate) fn first_without_standbys(found: &All) -> Result<Option<String>, String> {
+    Ok(entries_with_ids(found)?.into_values().find(|node| !node.standbys).map(|node| node.entry.address))
 }
 
 /// The cluster chooses once it has begun, and has no node of an earlier version.

@@ -106,7 +106,9 @@ impl Hub {
             tables: Codis::default(),
         });
         Hub {
-            cluster_backups: cluster.clone().map(|of| ClusterBackups::new(cores.clone(), changes, of)),
+            cluster_backups: cluster
+                .clone()
+                .map(|of| ClusterBackups::new(cores.clone(), changes, of, links.dropped().clone())),
             cores,
             relay,
             replicas,

@@ -21,7 +21,7 @@
 //! | `slots` | roles in sharding mode; moves of slots; PKCLUSTER |
 //! | `codis` | moves of single keys, as codis-server makes them |
 //! | `cluster` | this node as a member of a cluster: heartbeats, elections, applying the map |
-//! | `cluster_backup` | this node's side of a whole cluster's backups and restores |
+//! | `cluster_backup` | this node's side of a whole cluster's backups and restores, and of a standby |
 //! | `hub` | creates all of these parts, and holds them |
 //! | `damage` | the scrubber; replaces damaged files, and heals or gives up what they have lost |
 //! | `disks` | finds failed disks, and moves shards between disks |

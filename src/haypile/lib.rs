@@ -42,6 +42,7 @@
 //! | `tools::tune` | `haypile tune`: checks the settings of the host | how a server runs |
 //! | `tools::top` | `haypile top`: shows a running server | the server's internals |
 //! | `cluster_backup` | `haypile cluster backup` and `restore`, a cluster's archive and schedule | the files of a node |
+//! | `standby` | a cluster that follows another one, its switchover and its promotion | the files of a node |
 //! | `tools::migrate` | `haypile import`, `export` and `cluster import` | how a node runs commands |
 //! | `cli` | chooses the subcommand | how that does its work |
 //!
@@ -94,6 +95,7 @@ mod failure;
 mod node_login;
 #[doc(hidden)]
 pub mod server;
+mod standby;
 #[doc(hidden)]
 pub mod tools;
 

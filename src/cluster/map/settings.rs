@@ -1,4 +1,5 @@
-//! The copies and the consistency of tables, where an operator has changed them, and the tables that are being restored.
+//! The copies and the consistency of tables, where an operator has changed them, the tables that are being restored,
+//! and whether the cluster is a standby.
 //!
 //! The planner brings the replica groups to the new number of copies. Meanwhile a write to a `majority` table needs
 //! a majority of the members that its group has.
@@ -12,7 +13,7 @@ use haypile_base::config::Consistency;
 use haypile_base::slot::TableId;
 use haypile_base::slot::set::{self, TableSlots};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changes {
@@ -25,6 +26,8 @@ pub(super) struct Changes {
     unconfirmed: TableSlots,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restores: Vec<(TableId, Restore)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Box<Standby>>,
 }
 
 /// What a table is being restored from. It is not served meanwhile.
@@ -38,6 +41,42 @@ pub struct Restore {
     pub copies: u16,
     /// The index that a slot gets together with its data.
     pub index: u64,
+}
+
+/// The part of the map that makes a cluster a standby.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The id of the cluster that it follows, and some of that cluster's nodes.
+    pub source: String,
+    pub addresses: Vec<String>,
+    /// None: all.
+    pub tables: Option<BTreeSet<TableId>>,
+    /// For all traffic from the source, after compression. 0: no limit.
+    pub bytes_per_second: u64,
+    /// Some slots of these tables are at no moment of the source, so the tables are not served.
+    pub copying: BTreeSet<TableId>,
+    pub data: Data,
+    /// Also tells this time as a standby from earlier ones.
+    pub since_ms: u64,
+}
+
+/// Whose data a standby has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Data {
+    OfSource,
+    /// Its own, which its future source is still fetching.
+    HandedOver,
+    /// Its own, from before its source was promoted. With `force`, it may drop writes that it cannot save.
+    Returned {
+        force: bool,
+    },
+}
+
+impl Standby {
+    pub fn follows(&self, table: TableId) -> bool {
+        self.tables.as_ref().is_none_or(|tables| tables.contains(&table))
+    }
 }
 
 impl Changes {
@@ -65,6 +104,24 @@ pub(super) fn level(copies: u16, consistency: &str) -> usize {
 impl Map {
     pub fn restore_of(&self, table: TableId) -> Option<&Restore> {
         self.changes.restores.iter().find(|(of, _)| *of == table).map(|(_, restore)| restore)
+    }
+
+    /// Internal.
+    #[doc(hidden)]
+    pub fn standby(&self) -> Option<&Standby> {
+        self.changes.standby.as_deref()
+    }
+
+    pub(crate) fn with_standby(&self, epoch: u32, standby: Option<Standby>) -> Map {
+        let mut next = Map { epoch, ..self.clone() };
+        next.changes.standby = standby.map(Box::new);
+        next
+    }
+
+    /// Internal: whether a standby is copying slots of this table, and so does not serve it.
+    #[doc(hidden)]
+    pub fn is_copying(&self, table: TableId) -> bool {
+        self.standby().is_some_and(|standby| standby.copying.contains(&table))
     }
 
     /// The next map, in which the restore of a table begins or ends.

@@ -33,6 +33,10 @@ pub enum Request {
     /// Makes the node's users those of the cluster, provided that they are still these. `with_password`: its
     /// `requirepass`, too. Answered by `Done`.
     ShareUsers { lines: Vec<String>, with_password: bool },
+    /// Internal: replaces the cluster's functions by those of a FUNCTION DUMP in Base64, also in a standby. Answered by
+    /// `Done`.
+    #[doc(hidden)]
+    RestoreFunctions(Option<String>),
 }
 
 impl Request {

@@ -14,6 +14,7 @@ use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use crate::messages::{ClusterRequest, ClusterResponse};
 use crate::registry::{AnyRegistry, Found, is_login_refused};
+use crate::standby;
 use crate::tolerance::Tolerances;
 use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
 use dial::access::Server;
@@ -137,6 +138,7 @@ fn status(
     reports.retain(|line| said.insert(line.clone()));
     if let Some(map) = &map {
         reports.extend(backups::shown(found)?);
+        reports.extend(standby::lags(found, map, now_ms())?.into_iter().map(|lag| lag.text));
         let known = Inventory::read(found)?;
         // What the cluster leader has reported is seconds old, and an earlier version overlooks votes.
         let drained = || known.wishes.drained.iter().filter(|id| known.entries.contains_key(*id));
@@ -338,6 +340,7 @@ fn tables(table: &Table, map: &Map, missing: &TableSlots, faults: &Faults) -> (S
             "it is served when `haypile cluster restore` ends: run that again if it was interrupted"
                 .to_owned()
         }
+        None if map.is_copying(table) => "it is served when it has been copied from the source".to_owned(),
         None if is_split(table) => {
             "it is served when one node has the newest records of all slots".to_owned()
         }
@@ -364,7 +367,8 @@ fn tables(table: &Table, map: &Map, missing: &TableSlots, faults: &Faults) -> (S
         writeln!(text, "table {number}, {name} ({copies} copies, {consistency}{layout}): {state}")
             .expect(put);
     }
-    let waits = map.tables().any(|table| is_split(table) || map.restore_of(table).is_some());
+    let waits =
+        map.tables().any(|table| is_split(table) || map.restore_of(table).is_some() || map.is_copying(table));
     (text, missing.is_empty() && faults.unwritable.is_empty() && !waits)
 }
 

@@ -231,7 +231,7 @@ fn set_copies(
     let (before, next) = ((before.0, &*before.1), (copies, consistency));
     if next != before {
         let what = format!("has given table {number} {copies} copies and the consistency {consistency}");
-        tables.change(what, |epoch, map| map.with_copies(epoch, table, before, next))?;
+        tables.change_also_of_standby(what, |epoch, map| map.with_copies(epoch, table, before, next))?;
         // The nodes read the registry twice a second.
         sleep(UNKNOWN_WAIT);
     }
@@ -324,6 +324,16 @@ impl Tables {
 
     /// Writes the map that `next` makes. `what` is the text of the event.
     pub(super) fn change(&self, what: String, next: impl Fn(u32, &Map) -> Map) -> Result<(), String> {
+        if self.map.standby().is_some() {
+            return Err(
+                "a standby has the tables of its source: only their copies and consistency are its own"
+                    .into(),
+            );
+        }
+        self.change_also_of_standby(what, next)
+    }
+
+    fn change_also_of_standby(&self, what: String, next: impl Fn(u32, &Map) -> Map) -> Result<(), String> {
         let (mut map, mut tries) = (self.map.clone(), 1);
         loop {
             let written = wait_for(async {

@@ -232,6 +232,7 @@ impl Cluster {
         cluster.show_view();
         copies::count(&cluster);
         cluster.name_tables();
+        cluster.note_standby();
         cluster.renew();
         let decides = moves.cluster.set(cluster.clone());
         assert!(decides.is_ok(), "a node is in one cluster");
@@ -464,6 +465,7 @@ impl Cluster {
             }
             stored.map = Some(map);
         }
+        self.note_standby();
         // Some slots may have another primary now.
         self.show_view();
         self.renew();
@@ -473,6 +475,10 @@ impl Cluster {
         // The cores disconnect clients whose table is gone or has a new password.
         tokio::task::spawn_local(async move { cores.ask_cores(CoreRequest::TakeUsers { by: 0 }).await });
         self.changed.send_replace(());
+    }
+
+    fn note_standby(&self) {
+        self.cores.published.set_standby(self.stored.borrow().map.as_ref().and_then(Map::standby).is_some());
     }
 
     /// Lets clients log in by the names of tables.

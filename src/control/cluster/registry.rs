@@ -5,8 +5,8 @@
 use super::manager::{self, Manager};
 use super::{
     Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks, full_syncs,
-    health, heartbeats, lapses, membership, overload, overview, restart, shard_balance, shared, step_down,
-    unwritten_log, votes,
+    health, heartbeats, lapses, membership, overload, overview, restart, saved, shard_balance, shared,
+    step_down, unwritten_log, votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -187,6 +187,7 @@ impl Poller {
             *cluster.sizes.borrow_mut() = known.sizes;
             *cluster.places.borrow_mut() = known.nodes;
         });
+        let known = known.and(saved::keep_logs_for_standbys(&cluster, &found));
         let known = known.and(shared::follow(&cluster, &found).await);
         if let Some(map) = map {
             cluster.learn(map).await?;

@@ -1,10 +1,16 @@
-//! What backups and restores need to know of this node's cluster.
+//! What backups, restores and standbys need of this node's cluster.
 
 use super::Cluster;
 use super::shared::saved_settings;
+use haypile_base::limits::standby::WORK_WAIT;
 use haypile_base::slot::TableId;
 use haypile_cluster::backups::{Description, SavedTable, Settings};
 use haypile_cluster::entries::Table;
+use haypile_cluster::registry::Found;
+use haypile_cluster::standby;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 pub fn describe(cluster: &Cluster) -> Result<Description, String> {
     let stored = cluster.stored.borrow();
@@ -28,16 +34,53 @@ pub fn describe(cluster: &Cluster) -> Result<Description, String> {
     Ok(Description { cluster, map, is_in_force, version, nodes, settings })
 }
 
+/// Empty until the node has joined its cluster.
+pub fn id(cluster: &Cluster) -> String {
+    cluster.stored.borrow().cluster.clone()
+}
+
 /// The boot id, the epoch of the map, and the version of the shared state.
 pub fn versions(cluster: &Cluster) -> (String, u32, u64) {
     (cluster.boot_id.clone(), cluster.epoch(), cluster.shared.version())
 }
 
-/// The tables of the restore that gives its slots this index.
+/// The tables of the restore that gives its slots this index, or those that a standby is copying.
 pub fn tables_restored_to(cluster: &Cluster, index: u64) -> Vec<TableId> {
     let stored = cluster.stored.borrow();
     let Some(map) = &stored.map else { return Vec::new() };
     map.tables()
-        .filter(|table| map.restore_of(*table).is_some_and(|restore| restore.index == index))
+        .filter(|table| {
+            map.is_copying(*table) || map.restore_of(*table).is_some_and(|restore| restore.index == index)
+        })
         .collect()
+}
+
+/// The `since_ms` of a former source that still has its own data, once the cores serve clients by that map.
+pub fn refuses_writes_since(cluster: &Cluster) -> Option<u64> {
+    let stored = cluster.stored.borrow();
+    let map = stored.map.as_ref().filter(|map| cluster.in_force.get() >= map.epoch())?;
+    map.standby().filter(|own| own.data != standby::Data::OfSource).map(|own| own.since_ms)
+}
+
+/// Has the registry read at once, and waits until the cores serve clients by the map of this epoch, or a later one.
+pub async fn await_map(cluster: &Cluster, epoch: u32) -> Result<(), String> {
+    let until = Instant::now() + WORK_WAIT;
+    cluster.changed.send_replace(());
+    while cluster.in_force.get() < epoch {
+        if Instant::now() >= until {
+            return Err("it has not applied the cluster's map yet".into());
+        }
+        sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
+/// Retains the logs as far back as the cluster's standbys need them.
+pub(super) fn keep_logs_for_standbys(
+    cluster: &Cluster,
+    found: &BTreeMap<String, Found>,
+) -> Result<(), String> {
+    let own = standby::reports(found)?.into_iter().filter_map(|mut report| report.logs.remove(&cluster.id));
+    cluster.moves.changes.replicas.for_backups.borrow_mut().keep_for_standbys(own.collect());
+    Ok(())
 }

@@ -2,17 +2,20 @@
 //! `haypile` sends these requests, and describes how they fit together.
 //!
 //! `pause` stops writes for a cut. `streams` runs the threads of `read`, which read snapshots and logs. `load` replaces
-//! the data of slots that are being restored.
+//! the data of slots that are being restored. `standby` has what a standby cluster needs beyond these.
 
+pub mod blocks;
 pub mod items;
 mod load;
 pub mod messages;
 mod pause;
 mod read;
+pub mod standby;
 mod streams;
 
 use crate::cluster::{Cluster, saved};
 use crate::common::cores::Cores;
+use crate::replica::dropped::Dropped;
 use crate::slots::change::Changes;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -23,6 +26,7 @@ use messages::{Request, Response};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 pub(crate) struct ClusterBackups {
     cores: Rc<Cores>,
@@ -31,14 +35,21 @@ pub(crate) struct ClusterBackups {
     pause: pause::Pauses,
     streams: streams::Streams,
     load: load::Loads,
+    standbys: standby::Standbys,
     /// The newest cuts of the archive, for the node that takes it over.
     cuts: RefCell<VecDeque<Bytes>>,
 }
 
 impl ClusterBackups {
-    pub(crate) fn new(cores: Rc<Cores>, changes: Rc<Changes>, cluster: Rc<Cluster>) -> ClusterBackups {
+    pub(crate) fn new(
+        cores: Rc<Cores>,
+        changes: Rc<Changes>,
+        cluster: Rc<Cluster>,
+        dropped: Arc<Dropped>,
+    ) -> ClusterBackups {
+        let standbys = standby::Standbys::new(cores.clone(), changes.clone(), cluster.clone(), dropped);
         let (pause, streams, load, cuts) = Default::default();
-        ClusterBackups { cores, changes, cluster, pause, streams, load, cuts }
+        ClusterBackups { cores, changes, cluster, pause, streams, load, standbys, cuts }
     }
 
     pub(crate) async fn answer(&self, request: &[u8], payload: Bytes) -> Reply {
@@ -81,6 +92,7 @@ impl ClusterBackups {
             }
             Request::Load(id) => self.load.step(id, load::Step::Copy(payload)).await?,
             Request::Adopt(id) => self.load.step(id, load::Step::Adopt).await?,
+            Request::Standby(request) => return self.standbys.respond(request, payload).await,
         }
         Ok((response, sent))
     }

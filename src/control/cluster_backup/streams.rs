@@ -1,9 +1,10 @@
-//! Runs each read for a backup in a thread of its own, which stays a little ahead of the requests for its items.
+//! Runs each read for a backup or a standby in a thread of its own, which stays a little ahead of the requests for its items.
 
+use super::blocks;
 use super::messages::Response;
 use crate::common::cores::Cores;
-use haypile_base::limits::COPY_NICE;
 use haypile_base::limits::cluster_backup::{CHUNK_BYTES, IDLE_MAX, STREAMS_MAX};
+use haypile_base::limits::{self, COPY_NICE};
 use haypile_io::runtime::executor::release_thread;
 use haypile_io::runtime::priority::give_way;
 use std::cell::RefCell;
@@ -22,11 +23,20 @@ const CLOSED: &str = "the read has been closed";
 /// None is the end.
 type Chunk = Result<Option<Vec<u8>>, String>;
 
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Purpose {
+    #[default]
+    Backups,
+    /// The items are compressed, and the thread gives way to no other, since writes are lost while it waits.
+    Standbys,
+}
+
 /// Where a read puts its items.
 pub struct Output {
     pub items: Vec<u8>,
     /// 0: no limit.
     pub bytes_per_second: u64,
+    purpose: Purpose,
     chunks: mpsc::Sender<Chunk>,
     sent: Instant,
 }
@@ -47,7 +57,9 @@ impl Output {
             thread::sleep(early.min(ITEMS_WAIT));
         }
         self.sent = Instant::now();
-        self.chunks.blocking_send(Ok(Some(std::mem::take(&mut self.items)))).map_err(|_| CLOSED.into())
+        let items = std::mem::take(&mut self.items);
+        let chunk = if self.purpose == Purpose::Standbys { blocks::pack((0, 0), &items) } else { items };
+        self.chunks.blocking_send(Ok(Some(chunk))).map_err(|_| CLOSED.into())
     }
 }
 
@@ -57,22 +69,35 @@ struct Stream {
 }
 
 #[derive(Default)]
-pub struct Streams(Rc<RefCell<BTreeMap<u64, Stream>>>);
+pub struct Streams(Rc<RefCell<BTreeMap<u64, Stream>>>, Purpose);
 
 impl Streams {
+    pub fn for_standbys() -> Streams {
+        Streams(Rc::default(), Purpose::Standbys)
+    }
+
     pub fn begin(
         &self,
         cores: &Cores,
         read: impl FnOnce(&mut Output) -> Result<(), String> + Send + 'static,
     ) -> Result<u64, String> {
-        let (sender, chunks) = mpsc::channel(2);
+        let ((sender, chunks), purpose) = (mpsc::channel(2), self.1);
+        let streams_max =
+            if purpose == Purpose::Backups { STREAMS_MAX } else { limits::standby::STREAMS_MAX };
         let run = move || {
-            give_way(COPY_NICE);
+            if purpose == Purpose::Backups {
+                give_way(COPY_NICE);
+            }
             if let Err(error) = release_thread() {
                 tracing::warn!(%error, "a backup is read only on the CPUs that no core has");
             }
-            let mut out =
-                Output { items: Vec::new(), bytes_per_second: 0, chunks: sender, sent: Instant::now() };
+            let mut out = Output {
+                items: Vec::new(),
+                bytes_per_second: 0,
+                purpose,
+                chunks: sender,
+                sent: Instant::now(),
+            };
             let end = read(&mut out).and_then(|()| out.send()).map(|()| None);
             // The stream may have been closed.
             let _ = out.chunks.blocking_send(end);
@@ -83,7 +108,7 @@ impl Streams {
             .map_err(|error| format!("starting a thread: {error}"))?;
         let (id, mut all) = (cores.next_ticket(), self.0.borrow_mut());
         if let Some((&idle, _)) =
-            all.iter().min_by_key(|(_, of)| of.used).filter(|_| all.len() >= STREAMS_MAX)
+            all.iter().min_by_key(|(_, of)| of.used).filter(|_| all.len() >= streams_max)
         {
             all.remove(&idle);
         }
@@ -107,6 +132,18 @@ impl Streams {
         let Some(items) = chunk.ok_or(CLOSED)?? else { return Ok((Response::Done, Vec::new())) };
         self.0.borrow_mut().insert(id, Stream { chunks, used: Instant::now() });
         Ok((Response::Stream(id), items))
+    }
+
+    /// Like `next`, for chunks of about so many bytes together. The last ones come with `Done`.
+    pub async fn next_batch(&self, id: u64, bytes: usize) -> Result<(Response, Vec<u8>), String> {
+        let (began, mut batch) = (Instant::now(), Vec::new());
+        loop {
+            let (response, chunk) = self.next(id).await?;
+            batch.extend_from_slice(&chunk);
+            if matches!(response, Response::Done) || batch.len() >= bytes || began.elapsed() >= ITEMS_WAIT {
+                return Ok((response, batch));
+            }
+        }
     }
 
     pub fn close(&self, id: u64) {

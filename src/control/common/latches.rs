@@ -144,7 +144,18 @@ pub async fn latch(
     names: BTreeMap<ShardId, LatchTarget>,
     exclusive: bool,
 ) -> Latches {
-    let gather = MultiShardId { core: cores.lane(), number, conn: 0 };
+    latch_for(0, cores, number, names, exclusive).await
+}
+
+/// Like `latch`. With a `conn` other than 0 it waits for all commands, as those of clients do.
+pub(crate) async fn latch_for(
+    conn: u64,
+    cores: Rc<Cores>,
+    number: u64,
+    names: BTreeMap<ShardId, LatchTarget>,
+    exclusive: bool,
+) -> Latches {
+    let gather = MultiShardId { core: cores.lane(), number, conn };
     let mut latched = Latches { cores, id: gather, shards: Vec::new() };
     for (shard, names) in names {
         let (fetch, wait, yields) = (Fetch::Nothing, true, false);
@@ -182,6 +193,10 @@ pub fn names_of<'b>(batches: impl IntoIterator<Item = &'b ShardBatch>) -> LatchT
             }
         }
     }
+    of_keys(keys)
+}
+
+pub(crate) fn of_keys(mut keys: Vec<(TableId, Bytes)>) -> LatchTarget {
     keys.sort_unstable();
     keys.dedup();
     if keys.len() <= Knob::CommitOps.lower(COMMIT_OPS_MAX) {

@@ -1,4 +1,4 @@
-//! From where the backups and the archive of a cluster still need this node's logs.
+//! From where the backups, the archive and the standbys of a cluster still need this node's logs.
 
 use haypile_base::limits::cluster_backup::IDLE_MAX;
 use haypile_base::slot::ShardId;
@@ -7,19 +7,31 @@ use haypile_storage::binlog::Lsn;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// The LSNs by shard, and when they were last asked for.
+/// LSNs by shard.
 #[derive(Default)]
-pub(crate) struct ForBackups(BTreeMap<Kind, (Vec<u64>, Instant)>);
+pub(crate) struct ForBackups {
+    /// With when they were last asked for.
+    asked: BTreeMap<Kind, (Vec<u64>, Instant)>,
+    standbys: Vec<Vec<u64>>,
+}
 
 impl ForBackups {
     /// None renews the last request.
     pub(crate) fn keep(&mut self, kind: Kind, from: Option<Vec<u64>>) {
-        let from = from.or(self.0.remove(&kind).map(|(from, _)| from));
-        self.0.extend(from.map(|from| (kind, (from, Instant::now()))));
+        let from = from.or(self.asked.remove(&kind).map(|(from, _)| from));
+        self.asked.extend(from.map(|from| (kind, (from, Instant::now()))));
+    }
+
+    pub(crate) fn keep_for_standbys(&mut self, from: Vec<Vec<u64>>) {
+        self.standbys = from;
     }
 
     pub(super) fn needs(&self, shard: ShardId) -> Option<Lsn> {
-        let current = self.0.values().filter(|(_, asked)| asked.elapsed() < IDLE_MAX);
-        current.filter_map(|(from, _)| from.get(usize::from(shard.0)).copied().map(Lsn)).min()
+        let current = self.asked.values().filter(|(_, asked)| asked.elapsed() < IDLE_MAX);
+        current
+            .map(|(from, _)| from)
+            .chain(&self.standbys)
+            .filter_map(|from| from.get(usize::from(shard.0)).copied().map(Lsn))
+            .min()
     }
 }

@@ -19,7 +19,8 @@ use haypile_replication::protocol::rewind_keys::{ChangedKeys, Rewind};
 use haypile_replication::protocol::wire::{Message, Record};
 use haypile_storage::binlog::{Lsn, Touch, Txn};
 use haypile_storage::own_files::{self, is_number};
-use haypile_storage::store::effects::{Origin, Outline, origin, outline};
+use haypile_storage::store::effects::{BodyReader, Operation, Origin, origin};
+use haypile_storage::store::transaction_records::is_record;
 use serde::Serialize;
 use smallvec::SmallVec;
 use std::fs::{self, File};
@@ -134,7 +135,7 @@ impl Dropped {
     }
 
     /// As `save`, also for records with patches.
-    pub(super) fn save_with(
+    pub(crate) fn save_with(
         &self,
         primary: &str,
         mut tails: DroppedTails,
@@ -151,7 +152,7 @@ impl Dropped {
         rewinds.extend(tails.iter().filter_map(|tail| rewind(tail, &mut keys)));
         let mut saved = SavedTails { path: None, again: false, tails, rewinds, records, removed: Vec::new() };
         invariant!(saved.tails.iter().all(|tail| tail.records <= records), "each dropped record is saved");
-        // Records that only begin a term lose nothing, and must raise no alarm.
+        // Records that only begin a term or tidy up after a transaction lose nothing, and must raise no alarm.
         if !has_changes {
             remove(&new).map_err(failed)?;
             return Ok(SavedTails { records: 0, ..saved });
@@ -234,7 +235,7 @@ pub fn find(slots: Vec<Diverged>, logs: &[Log]) -> Result<DroppedTails, String> 
 }
 
 /// As `find`, also in terms that have left the logs.
-pub(super) fn find_with(
+pub(crate) fn find_with(
     slots: Vec<Diverged>,
     logs: &[Log],
     openings: &Openings,
@@ -253,6 +254,32 @@ pub(super) fn find_with(
     }
     tails.find_forks_with(openings);
     Ok(tails)
+}
+
+pub(crate) fn log_saved(saved: &SavedTails) {
+    let (records, slots) = (saved.records, saved.tails.len());
+    let incomplete = saved.tails.iter().filter(|tail| tail.incomplete).count();
+    match &saved.path {
+        Some(path) if saved.again => {
+            tracing::info!(path = %path.display(), records, "dropped records that had been saved before");
+        }
+        Some(path) => tracing::warn!(
+            path = %path.display(),
+            records,
+            slots,
+            "this node had records that are not in its primary's history: they are dropped, and saved here"
+        ),
+        None => {}
+    }
+    if incomplete > 0 {
+        tracing::warn!(
+            slots = incomplete,
+            "the logs do not hold all records of some slots that are copied anew: more may be dropped than was saved"
+        );
+    }
+    for path in &saved.removed {
+        tracing::warn!(path = %path.display(), "removed older dropped records, to stay within the limits");
+    }
 }
 
 fn moment(saved: &Path) -> Option<u64> {
@@ -276,6 +303,11 @@ fn remove(saved: &Path) -> io::Result<()> {
 
 fn is_copy(body: &[u8]) -> bool {
     origin(body) == Some(Origin::COPY)
+}
+
+fn changes_data(body: &Bytes) -> bool {
+    let tidies = |operation| matches!(operation, Ok(Operation::Effect(of)) if of.change.deletes() && is_record(&of.name));
+    !BodyReader::new(body.clone()).is_ok_and(|mut operations| operations.all(tidies))
 }
 
 /// Writes the dropped records. Returns their number, and whether any has changed data.
@@ -310,8 +342,8 @@ fn write_records(
             }
             let is_commit_record = matches!(record.txn, Some(Txn::Whole { .. }));
             records += 1;
-            has_changes |= outline(record.body).ok() != Some(Outline::default());
             let body = Bytes::copy_from_slice(record.body);
+            has_changes = has_changes || changes_data(&body);
             keys.note(&touches, &body);
             let record = Record {
                 stream: log.shard,

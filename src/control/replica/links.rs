@@ -11,6 +11,7 @@ use haypile_base::slot::set::TableSlots;
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -112,7 +113,7 @@ impl Links {
 
     /// Since the start: how often records were saved that a new primary did not have and how many, and how many slots
     /// and keys were rewound.
-    pub fn dropped(&self) -> &Dropped {
+    pub fn dropped(&self) -> &Arc<Dropped> {
         &self.0.dropped
     }
 }

@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard, RwLock};
 use tokio::time::timeout;
 
 const RECOVER_EVERY: Duration = Duration::from_millis(500);
@@ -43,6 +43,13 @@ pub struct Changes {
     served: RefCell<TableSlots>,
     /// When to try again to take over the slots whose records of transactions are damaged, if there are such.
     recover_at: Cell<Option<Instant>>,
+    /// Held for reading while shards log the records of a standby, which are no commands that a pause would wait for.
+    pub standby_writes: Arc<RwLock<()>>,
+    /// The slots of which this node was the primary at the last announcement.
+    led: RefCell<TableSlots>,
+    /// In a standby: those that may be at another moment than the rest of the cluster, and so are not served. A new
+    /// primary may have only a part of the last round.
+    pub unchecked: RefCell<TableSlots>,
 }
 
 /// The exclusive right to change where slots are.
@@ -62,6 +69,9 @@ impl Changes {
             restricted: RefCell::default(),
             served: RefCell::default(),
             recover_at: Cell::default(),
+            standby_writes: Arc::default(),
+            led: RefCell::default(),
+            unchecked: RefCell::default(),
         }
     }
 
@@ -88,9 +98,10 @@ impl Changes {
         Change { of: self.clone(), _turn: turn }
     }
 
-    /// Lets the cores serve the slots whose records of transactions have been healed.
+    /// Lets the cores serve the slots whose records of transactions have been healed, or whose standby was promoted.
     pub fn retry_unrecovered(self: &Rc<Self>) {
-        if self.recover_at.get().is_some_and(|at| at <= Instant::now())
+        let is_promoted = !self.cores.published.is_standby() && !self.unchecked.borrow().is_empty();
+        if (is_promoted || self.recover_at.get().is_some_and(|at| at <= Instant::now()))
             && let Some(change) = self.begin_if_free()
         {
             tokio::task::spawn_local(async move { change.announce_again().await });
@@ -145,7 +156,11 @@ impl Change {
     pub async fn pause(&self, pause: Pause) -> bool {
         invariant!(self.cores().node.map().pause().is_none(), "a pause does not replace another");
         let paused = self.cores().node.map().paused(Some(pause));
-        timeout(limits::SLOT_HOLD_WAIT, self.announce(paused, true)).await.is_ok()
+        let drained = async {
+            self.announce(paused, true).await;
+            drop(self.of.standby_writes.write().await);
+        };
+        timeout(limits::SLOT_HOLD_WAIT, drained).await.is_ok()
     }
 
     /// Lets commands on paused slots continue.
@@ -248,10 +263,26 @@ impl Change {
         Ok(())
     }
 
+    /// Notes the slots that a node of a standby gains, and keeps clients from them.
+    fn without_unchecked(&self, map: SlotMap) -> SlotMap {
+        let Some((roles, own)) = map.assigned().zip(map.own()) else { return map };
+        let (led, mut unchecked) = (roles.own(), self.of.unchecked.borrow_mut());
+        let gained = set::without(&led, &self.of.led.replace(led.clone()));
+        *unchecked = set::common(&led, &set::union(&unchecked, &gained));
+        unchecked.retain(|_, slots| self.cores().published.is_standby() && !slots.is_empty());
+        if unchecked.is_empty() {
+            return map;
+        }
+        let mut served = Assignment::clone(roles);
+        served.set_all(&unchecked, &Role::Leaving(own.clone()));
+        map.assign(Some(Arc::new(served)))
+    }
+
     /// Sends the map to all cores, and waits until they have it. With `drain`, it also waits until no command
     /// uses slots as the map forbids.
     async fn announce(&self, map: SlotMap, drain: bool) {
         *self.cores().node.map.borrow_mut() = map.clone();
+        let map = self.without_unchecked(map);
         let for_clients = |(roles, own): (&Arc<Assignment>, &Arc<Peer>)| {
             self.of.restricted.borrow().roles_for_clients(roles, own)
         };

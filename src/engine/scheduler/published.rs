@@ -41,6 +41,8 @@ pub struct Published {
     awaited: AtomicU64,
     /// This node is a replica: it accepts no writes from clients, and deletes nothing by itself.
     is_replica: AtomicBool,
+    /// Its cluster follows another one.
+    is_standby: AtomicBool,
     /// This node was a replica and became a primary, perhaps before its last restart.
     promoted: AtomicBool,
     /// Codis migration: this node was sending keys to another node before it restarted, and has not yet read back
@@ -119,6 +121,7 @@ impl Published {
             received: zeros(shards),
             awaited: AtomicU64::new(u64::MAX),
             is_replica: AtomicBool::new(false),
+            is_standby: AtomicBool::new(false),
             promoted: AtomicBool::new(false),
             recalls: AtomicBool::new(false),
             relays: AtomicBool::new(false),
@@ -263,6 +266,25 @@ impl Published {
 
     pub fn set_replica(&self, is_replica: bool) {
         self.is_replica.store(is_replica, Ordering::Release);
+    }
+
+    /// Internal.
+    #[doc(hidden)]
+    pub fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Acquire)
+    }
+
+    /// Internal.
+    #[doc(hidden)]
+    pub fn set_standby(&self, is_standby: bool) {
+        self.is_standby.store(is_standby, Ordering::Release);
+    }
+
+    /// Internal: whether this node accepts no writes from clients, and deletes no key by itself.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_read_only(&self) -> bool {
+        self.is_replica() || self.is_standby()
     }
 
     /// Whether this node was promoted. It then does not know which keys its former primary was migrating for Codis.

@@ -33,6 +33,7 @@ use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, next_term};
 use haypile_storage::store::effects::Adopted;
+use haypile_storage::store::transaction_records::is_of_standby;
 use haypile_storage::store::{
     CopiedFiles, Entry, Generation, LiveFiles, NotIngested, Piece, Row, SlotCounts,
 };
@@ -180,6 +181,12 @@ impl ShardReplication {
             Replicate::Numbers => {
                 answer(local.shard.id, from, Replicated::Numbers(numbers::of(local)), context)
             }
+            Replicate::RecordNames => answer(
+                local.shard.id,
+                from,
+                Replicated::RecordNames(local.shard.data.slots.record_names()),
+                context,
+            ),
             Replicate::AppendRun(run) => match run.batches() {
                 Ok(batches) => self.take(from, Replicate::Append(batches), local, context),
                 Err(error) => self.refuse(local.shard.id, from, error.to_string(), context),
@@ -395,6 +402,7 @@ impl ShardReplication {
             | Replicate::Pause(_)
             | Replicate::Commit(_)
             | Replicate::AppendRun(_)
+            | Replicate::RecordNames
             | Replicate::Numbers => unreachable!("`take` queues none of these"),
         }
         None
@@ -458,7 +466,7 @@ impl ShardReplication {
             self.refuse(shard.id, from, why, context);
             return None;
         }
-        for row in entries.iter().filter(|entry| !entry.element) {
+        for row in entries.iter().filter(|entry| !entry.element && !is_of_standby(&entry.key)) {
             shard.data.slots.note_row(copying.incarnation, &row.key, true);
             copying.rows += 1;
             copying.expiring_rows += i64::from(matches!(Row::decode_head(&row.value), Ok((_, Some(_)))));

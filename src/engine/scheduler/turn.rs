@@ -243,7 +243,7 @@ impl Owner {
         let usage =
             |local: &LocalShard| (local.shard.id, local.upkeep.disk.usage(&local.shard, &context.disk));
         let Some(node) = context.published.disk_use.report(local.iter().map(usage)) else { return };
-        context.disk.update(node, context.published.is_replica(), context.clock.monotonic_ms());
+        context.disk.update(node, context.published.is_read_only(), context.clock.monotonic_ms());
         local.iter_mut().for_each(|local| local.upkeep.disk.allow_writes(&mut local.shard, context));
         if context.disk.has_bounds() {
             let working = local.iter_mut().filter(|local| !local.shard.has_failed());

@@ -27,7 +27,7 @@ use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Touch};
 use haypile_storage::store::effects::{Operation, Origin, SlotWide, origin};
 use haypile_storage::store::row::{Kind, LOG_ONLY_TAG};
-use haypile_storage::store::transaction_records::{is_marker, is_record};
+use haypile_storage::store::transaction_records::{is_marker, is_of_standby, is_record};
 use haypile_storage::store::tx::{Change, Effect, KeyMigration};
 use haypile_storage::store::{
     Cached, ElementWrite, ExpiryEntries, ExpiryEntry, FetchedValue, FrozenMemtable, Generation, KeyName,
@@ -512,7 +512,8 @@ impl Data {
             self.watches.note_marker(effect);
             false
         } else {
-            self.key_counts.note(effect, &before.row, &mut self.slots, &self.store, now_ms)
+            !is_of_standby(&effect.name)
+                && self.key_counts.note(effect, &before.row, &mut self.slots, &self.store, now_ms)
         };
         let is_unread = !is_new && matches!((effect.existed, &before.row), (None, KnownRow::Unknown));
         let before = if let KnownRow::Row(row) = &before.row { Some(row) } else { None };

@@ -75,13 +75,17 @@ impl RecordIndex {
         self.unknown.retain(|generation| !garbage.contains(generation));
     }
 
+    pub fn names(&self, generation: Generation) -> impl Iterator<Item = &Bytes> {
+        self.names.range((generation, Bytes::new())..(generation.next(), Bytes::new())).map(|(_, name)| name)
+    }
+
     /// The records of a generation, in the order of their names. `view` must be of the same moment as this index.
     pub fn read(&self, view: &View<'_>, generation: Generation) -> Result<NamedRows, StoreError> {
         if self.unknown.contains(&generation) {
             return view.transaction_records(generation);
         }
         let mut rows = Vec::new();
-        for (_, name) in self.names.range((generation, Bytes::new())..(generation.next(), Bytes::new())) {
+        for name in self.names(generation) {
             match view.row(generation, name)? {
                 Cached::Found(row) => rows.push((name.clone(), row)),
                 Cached::Absent => {}

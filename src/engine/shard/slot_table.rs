@@ -7,12 +7,14 @@
 use super::record_index::RecordIndex;
 use crate::routing::placement::Placement;
 use crate::routing::topology::LAST_MAP_TICKET;
+use bytes::Bytes;
 use haypile_base::invariant;
 use haypile_base::knobs;
 use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_storage::binlog::{Touch, renewed_term};
+use haypile_storage::store::effects::skips_indexes;
 use haypile_storage::store::effects::{Adopted, SlotRange, SlotWide};
-use haypile_storage::store::transaction_records::{is_marker, is_record};
+use haypile_storage::store::transaction_records::is_of_transaction;
 use haypile_storage::store::{Generation, SlotCounts, SlotEntry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::Ordering;
@@ -414,11 +416,28 @@ impl SlotTable {
         std::mem::take(&mut self.garbage)
     }
 
+    /// The names of the prepare records and decisions in the slots that are placed here.
+    pub(crate) fn record_names(&self) -> Vec<(TableId, Slot, Bytes)> {
+        let Some(records) = &self.records else { return Vec::new() };
+        let names = self.positions().flat_map(|(table, slot, state)| {
+            records.names(state.incarnation).map(move |name| (table, slot, name.clone()))
+        });
+        names.collect()
+    }
+
+    /// Whether a record with this body continues the history of a slot.
+    pub(crate) fn is_continued_by(&self, touch: &Touch, body: &[u8]) -> bool {
+        let state = self.get(touch.table, touch.slot);
+        match skips_indexes(body) {
+            true => touch.index >= state.next_index && touch.term == state.term,
+            false => touch.index == state.next_index,
+        }
+    }
+
     /// Must be called for every row that is stored or deleted, also in the files of a copy.
     #[inline]
     pub(crate) fn note_row(&mut self, generation: Generation, name: &[u8], exists: bool) {
-        if is_record(name)
-            && !is_marker(name)
+        if is_of_transaction(name)
             && let Some(records) = &mut self.records
         {
             records.note(generation, name, exists);

@@ -302,7 +302,7 @@ impl Core {
         let refuses = published.is_replica() || self.node.map.own().is_none();
         admission::NodeState {
             must_log_in: users::must_log_in(),
-            follows: published.is_replica(),
+            follows: published.is_read_only(),
             is_incomplete: published.incomplete.is_node(),
             is_sharded: self.node.map.assigned().is_some(),
             lacks_followers: published.good_replicas() < config.min_replicas_to_write,

@@ -27,4 +27,4 @@ mod tasks;
 
 pub use nodes::distributed::records::committed_effects;
 #[doc(hidden)]
-pub use nodes::distributed::records::{committed_operations, prepared_slots};
+pub use nodes::distributed::records::{committed_operations, prepared_operations, prepared_slots};

@@ -8,6 +8,7 @@ use haypile_cluster::damage::{DamagedCopies, Findings};
 use haypile_cluster::map::{Map, nodes_for};
 use haypile_cluster::overview::{Overview, SeenNode};
 use haypile_cluster::registry::NO_QUORUM;
+use haypile_cluster::standby::Lag;
 use haypile_engine::scheduler::damage::DamageReport;
 use haypile_replication::archive::status::Activity;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus};
@@ -123,7 +124,8 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
         let wanted = wanted.get(&*seen.id).copied().unwrap_or_default();
         unserved += of_present(seen, wanted, map.epoch(), &mut problems);
     }
-    problems.extend(of_copies(overview, map, now_ms));
+    let lags = super::standby::lags(overview);
+    problems.extend(of_copies(overview, map, now_ms).into_iter().chain(lags.iter().filter_map(of_standby)));
     let total = set::count(&map.all());
     let sentence = match (unserved, silent.len()) {
         (0, _) if problems.iter().any(|of| of.id.starts_with("damage")) => "Data is damaged.".to_owned(),
@@ -137,7 +139,19 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
         }
         (unserved, _) => format!("{unserved} of {total} slots are not served now."),
     };
-    Health::of(sentence, problems)
+    Health::of(lags.iter().fold(sentence, |all, lag| format!("{all} {}", sentence_of(lag))), problems)
+}
+
+fn sentence_of(lag: &Lag) -> String {
+    format!("T{}.", &lag.text[1..])
+}
+
+fn of_standby(lag: &Lag) -> Option<Problem> {
+    const LAG_MAX_MS: u64 = 30_000;
+    let doing =
+        "`haypile cluster status` at the standby says why. If that is gone for good, run `forget-standbys`.";
+    let problem = problem(format!("standby {}", lag.address), State::Warning, sentence_of(lag), doing);
+    (!lag.is_whole || lag.behind_ms > LAG_MAX_MS).then_some(problem)
 }
 
 const HEALS: &str = "The lost keys answer errors there, until they are fetched from another copy.";

@@ -230,6 +230,7 @@ pub fn page(facts: &Facts, reports: &[CoreReport]) -> String {
     damage::samples(&mut page, &facts.replication.damage());
     if let Some(overview) = facts.overview.as_ref().and_then(|overview| overview.look()) {
         tolerance::samples(&mut page, &overview, boot_ms());
+        super::standby::samples(&mut page, &overview);
     }
     disks::samples(&mut page, &disks::figures(&facts.disks, reports));
     for (name, kind, help, figure) in CORE {

@@ -24,6 +24,7 @@ mod page;
 mod process;
 mod readiness;
 mod recent;
+mod standby;
 mod tolerance;
 mod top;
 mod totals;

@@ -3,6 +3,7 @@
 use crate::cluster_backup::{backup, restore};
 use crate::failure::failed_with;
 use crate::server::datadir::DataDir;
+use crate::standby::{commands as standby, switchover};
 use crate::tools::migrate::{cluster_export, cluster_import};
 use clap::{Args, Parser, Subcommand};
 use haypile_cluster::cli::{ClusterArgs, is_confirmed};
@@ -42,6 +43,14 @@ enum What {
     Backup(backup::Options),
     /// Fills a new, empty cluster of any size from a backup or an archive, or brings one table back.
     Restore(restore::Options),
+    /// Makes a new cluster the standby of another one, usually at another site. Also for a former source that is back.
+    Follow(standby::Follow),
+    /// Makes this standby take writes, and its source follow it, without losing a write.
+    Switchover(switchover::Options),
+    /// For a source that is lost: makes this standby take writes, with the source's state of the last moment that it has.
+    Promote(standby::Promote),
+    /// For standbys that are gone for good: stops showing their lag, and keeping logs for them.
+    ForgetStandbys(ClusterArgs),
     /// Shows who has changed what, and when: slots, tables, users and parameters, and FLUSHALL and FLUSHDB.
     Events(ClusterArgs),
     /// For slots that have lost most of their copies for good: makes the best remaining copy their primary.
@@ -100,6 +109,10 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         What::Move(options) => operate::move_slots(options),
         What::Backup(options) => backup::run(options),
         What::Restore(options) => restore::run(&options),
+        What::Follow(options) => standby::follow(&options),
+        What::Switchover(options) => switchover::run(&options),
+        What::Promote(options) => standby::promote(&options),
+        What::ForgetStandbys(of) => standby::forget_standbys(&of),
         What::Events(of) => operate::show_events(&of),
         What::Elect(options) => elect::run(&options),
         What::RescueRegistry(rescue) => rescue.run(),

@@ -15,6 +15,7 @@ use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_cluster::backups::{Job, Kind, Lock, Status};
 use haypile_cluster::registry::AnyRegistry;
+use haypile_cluster::standby::store::Store;
 use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::node::NodeShared;
 use haypile_io::runtime::executor::release_thread;
@@ -79,7 +80,7 @@ impl Agent {
                 (before, not_before, backoff) = ((location.clone(), every_ms), Instant::now(), BACKOFF_MIN);
                 self.node.archive.lock().of_cluster.remove(job.word());
             }
-            if location.is_empty() || self.published.epochs().0 == 0 {
+            if location.is_empty() || self.published.epochs().0 == 0 || self.published.is_standby() {
                 continue;
             }
             let (lock, status) = match self.take_turn(job, &location, every_ms, not_before) {
@@ -142,12 +143,26 @@ impl Agent {
         self.node.archive.lock().of_cluster.insert(job.word(), (status.moment_ms, status.error.clone()));
     }
 
-    fn cutter(&self, kind: Kind) -> Result<Cutter, String> {
+    /// How this node logs in at others, at whichever site.
+    pub fn login(&self) -> Login {
         let agent = self.clone();
-        let login: Login = Arc::new(move |host, port| node_login::at(&agent.config(), host, port));
+        Arc::new(move |host, port| node_login::at(&agent.config(), host, port))
+    }
+
+    pub fn store(&self) -> Store {
+        let own =
+            self.config().own_address().ok().flatten().map(|(host, port)| Peer { host, port }.to_string());
+        Store::new(self.registry.clone(), own.unwrap_or_else(|| self.id.clone()))
+    }
+
+    pub fn cutter(&self, kind: Option<Kind>) -> Result<Cutter, String> {
         let own = self.config().own_address()?.map(|(host, port)| Peer { host, port }.to_string());
         let others = self.node.status.snapshot().nodes;
-        Cutter::new(login, kind, own.into_iter().chain(others.iter().map(ToString::to_string)).collect())
+        Cutter::new(
+            self.login(),
+            kind,
+            own.into_iter().chain(others.iter().map(ToString::to_string)).collect(),
+        )
     }
 }
 
@@ -179,7 +194,7 @@ impl Turn {
     /// Returns for how long this node need not look again.
     fn work(&self, lock: &Lock, every_ms: u64) -> Result<Duration, String> {
         let (Status { location, manifest, .. }, kind) = (self.status(), kind_of(self.job));
-        let mut cutter = self.agent.cutter(kind)?;
+        let mut cutter = self.agent.cutter(Some(kind))?;
         let own = self.clone();
         // The store's runtime calls this, and the registry needs one of its own.
         let stuck = move |why| thread::scope(|scope| drop(scope.spawn(|| own.report(Err(why)))));
@@ -243,7 +258,8 @@ impl Host for Turn {
     }
 
     fn config(&self) -> Option<Arc<Config>> {
-        Some(self.agent.config()).filter(|config| config.cluster_archive == self.status().location)
+        let is_wanted = |config: &Arc<Config>| config.cluster_archive == self.status().location;
+        Some(self.agent.config()).filter(is_wanted).filter(|_| !self.agent.published.is_standby())
     }
 
     fn report(&self, outcome: Result<(u64, u64, Option<String>), String>) {

@@ -89,7 +89,7 @@ fn await_start(servers: &[Server]) -> Result<Cutter, String> {
     let began = Instant::now();
     loop {
         let seeds = servers.iter().map(ToString::to_string).collect();
-        match Cutter::new(login_like(servers[0].clone()), Kind::Backups, seeds) {
+        match Cutter::new(login_like(servers[0].clone()), Some(Kind::Backups), seeds) {
             Err(why) if why.contains(STARTING) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
             cutter => return cutter,
         }

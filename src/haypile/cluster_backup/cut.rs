@@ -1,7 +1,6 @@
 //! Takes cuts: the positions of all slots at one instant, which lies between the last node's pause and the first one's
 //! resumption.
 
-use super::blocks;
 use super::manifest::{LogEnds, Slots};
 use super::nodes::{ANSWER_WAIT, Login, Node, in_parallel};
 use bytes::BytesMut;
@@ -12,7 +11,8 @@ use haypile_base::term::TERM_CHANCE_BITS;
 use haypile_cluster::backups::{Description, Kind, Settings};
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_cluster::map::{FIRST, ReplicaGroup};
-use haypile_control::cluster_backup::messages::{Paused, Request, Response};
+use haypile_control::cluster_backup::blocks;
+use haypile_control::cluster_backup::messages::{Paused, Request, Response, StandbyRequest};
 use haypile_replication::protocol::position::{Position, SlotName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +49,17 @@ pub struct Cut {
     pub precedes_bases: bool,
     /// Those that have answered, by id.
     pub nodes: BTreeMap<String, NodeAtCut>,
+    /// Only in a cut for a standby.
+    #[serde(default)]
+    pub transactions: Transactions,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Transactions {
+    /// The ids of those that are decided, and still have a prepare record.
+    pub committed: BTreeSet<u64>,
+    /// The `since_ms` with which the cluster has handed over, if it has no write under way.
+    pub quiet_since: Option<u64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -67,7 +78,8 @@ type Reports = BTreeMap<String, (Paused, BTreeMap<SlotName, Position>)>;
 
 pub struct Cutter {
     login: Login,
-    kind: Kind,
+    /// None: for standbys.
+    kind: Option<Kind>,
     /// Addresses at which to ask for the others.
     seeds: Vec<String>,
     known: Description,
@@ -92,14 +104,14 @@ struct OfTable {
     failure: Option<String>,
 }
 
-fn describe(node: &mut Node) -> Result<Description, String> {
+pub fn describe(node: &mut Node) -> Result<Description, String> {
     match node.ask(&Request::Describe, &[])?.0 {
         Response::Description(known) => Ok(*known),
         _ => Err(node.unexpected()),
     }
 }
 
-fn describe_at(login: &Login, seeds: &[String]) -> Result<Description, String> {
+pub fn describe_at(login: &Login, seeds: &[String]) -> Result<Description, String> {
     let mut failures = Vec::new();
     for seed in seeds {
         match Node::connect(login, None, seed, PAUSE_WAIT).and_then(|mut node| describe(&mut node)) {
@@ -110,10 +122,17 @@ fn describe_at(login: &Login, seeds: &[String]) -> Result<Description, String> {
     Err(failures.join("; "))
 }
 
+/// A standby chooses its tables itself.
+fn settings_for(kind: Option<Kind>, known: &Description) -> Settings {
+    let mut settings = known.settings.clone();
+    settings.tables.iter_mut().for_each(|table| table.is_skipped &= kind.is_some());
+    settings
+}
+
 impl Cutter {
-    pub fn new(login: Login, kind: Kind, seeds: Vec<String>) -> Result<Cutter, String> {
+    pub fn new(login: Login, kind: Option<Kind>, seeds: Vec<String>) -> Result<Cutter, String> {
         let known = describe_at(&login, &seeds)?;
-        let settings = Arc::new(known.settings.clone());
+        let settings = Arc::new(settings_for(kind, &known));
         Ok(Cutter {
             login,
             kind,
@@ -129,6 +148,11 @@ impl Cutter {
 
     pub fn cluster(&self) -> &str {
         &self.known.cluster
+    }
+
+    /// As of the last cut.
+    pub fn description(&self) -> &Description {
+        &self.known
     }
 
     pub fn login(&self) -> Login {
@@ -166,7 +190,12 @@ impl Cutter {
             let mut node =
                 link.map_or_else(|| Node::connect(&self.login, Some(id), address, PING_WAIT), Ok)?;
             node.set_patience(PING_WAIT)?;
-            node.ask(&Request::KeepLog { kind: self.kind, from: None }, &[])?;
+            node.ask(
+                &self
+                    .kind
+                    .map_or_else(|| Request::Is(id.into()), |kind| Request::KeepLog { kind, from: None }),
+                &[],
+            )?;
             node.set_patience(PAUSE_WAIT).map(|()| node)
         };
         for (id, link) in in_parallel(all, |(id, address, link)| (id.clone(), ping(id, address, link))) {
@@ -178,8 +207,8 @@ impl Cutter {
         failures
     }
 
-    fn pause(&mut self, failures: &mut BTreeMap<String, String>) -> Reports {
-        let (number, mut reports) = (fastrand::u64(..), Reports::new());
+    fn pause(&mut self, failures: &mut BTreeMap<String, String>) -> (Reports, Transactions) {
+        let (number, mut reports, mut open) = (fastrand::u64(..), Reports::new(), BTreeMap::new());
         let mut step = |step: &mut dyn FnMut(&str, &mut Node) -> Result<(), String>| {
             for (id, node) in &mut self.links {
                 if !failures.contains_key(id) {
@@ -189,13 +218,27 @@ impl Cutter {
         };
         step(&mut |_, node| node.send(&Request::Pause(number), &[]));
         step(&mut |_, node| node.receive().map(drop));
+        if self.kind.is_none() {
+            step(&mut |_, node| node.send(&Request::Standby(StandbyRequest::Transactions), &[]));
+            step(&mut |id, node| {
+                let Response::Transactions(its) = node.receive()?.0 else { return Err(node.unexpected()) };
+                open.insert(id.to_owned(), its);
+                Ok(())
+            });
+        }
         step(&mut |_, node| node.send(&Request::Resume(number), &[]));
         step(&mut |id, node| {
             let (Response::Paused(paused), payload) = node.receive()? else { return Err(node.unexpected()) };
             reports.insert(id.into(), (paused, node.positions(payload)?));
             Ok(())
         });
-        reports
+        open.retain(|id, _| reports.get(id).is_some_and(|(paused, _)| !paused.served.is_empty()));
+        let prepared: BTreeSet<u64> = open.values().flat_map(|of| &of.prepared).copied().collect();
+        let committed = open.values().flat_map(|of| of.decided.intersection(&prepared)).copied().collect();
+        let first = open.values().next().and_then(|of| of.quiet_since);
+        let quiet_since =
+            first.filter(|_| prepared.is_empty() && open.values().all(|of| of.quiet_since == first));
+        (reports, Transactions { committed, quiet_since })
     }
 
     /// Gets the map and the settings that were in force. `lacks_nodes`: some may have other addresses by now.
@@ -211,8 +254,9 @@ impl Cutter {
             if known.cluster != self.known.cluster {
                 return Err("another cluster answers at these addresses".into());
             }
-            if known.settings != *self.settings {
-                self.settings = Arc::new(known.settings.clone());
+            let settings = settings_for(self.kind, &known);
+            if settings != *self.settings {
+                self.settings = Arc::new(settings);
             }
             self.known = known;
         }
@@ -221,6 +265,9 @@ impl Cutter {
                 Err("the cluster changes all the time".into())
             }
             _ if self.known.map.restore_of(FIRST).is_some() => Err("the cluster is being restored".into()),
+            _ if self.kind.is_some() && self.known.map.standby().is_some() => {
+                Err("a standby's slots are at one moment only between its rounds: back up its source".into())
+            }
             _ => Ok(()),
         }
     }
@@ -268,7 +315,7 @@ impl Cutter {
             .collect();
         let is_unknown = |table: &TableId| tables[table].positions.values().any(Option::is_none);
         let overdue = self.unserved_since.iter().filter(|(table, since)| {
-            since.elapsed() >= TABLE_WAIT || self.kind == Kind::Archive && is_unknown(table)
+            since.elapsed() >= TABLE_WAIT || self.kind == Some(Kind::Archive) && is_unknown(table)
         });
         let left_out: BTreeSet<TableId> = overdue.map(|(table, _)| *table).collect();
         if left_out.len() < tables.len() { left_out } else { BTreeSet::new() }
@@ -276,7 +323,7 @@ impl Cutter {
 
     pub fn cut(&mut self) -> Result<Cut, String> {
         let mut failures = self.connect();
-        let reports = self.pause(&mut failures);
+        let (reports, transactions) = self.pause(&mut failures);
         let has_all =
             self.known.map.groups().all(|(group, _)| group.copies().all(|node| reports.contains_key(node)));
         self.update(&reports, !has_all)?;
@@ -316,6 +363,7 @@ impl Cutter {
             missing: Slots(missing),
             precedes_bases: false,
             nodes: reports.into_iter().filter_map(at_cut).collect(),
+            transactions,
         })
     }
 
@@ -361,7 +409,7 @@ impl Cutter {
     }
 }
 
-fn digest(settings: &Settings) -> u64 {
+pub fn digest(settings: &Settings) -> u64 {
     xxh3_64(to_json(settings).as_bytes())
 }
 

@@ -6,7 +6,7 @@
 //! 1. A *cut* has the position of every slot at one instant (`cut`). All nodes pause their writes, and go on when the last
 //!    has done so. No clock decides what is in it.
 //! 2. A location has for each slot a *base*, which is its entries at some position, and its records from there on
-//!    (`manifest`, `repository`, `blocks`). Nothing in it says which node had the slot.
+//!    (`manifest`, `repository`). Nothing in it says which node had the slot.
 //! 3. The records up to a cut are read from the logs of whichever nodes have them (`records`). Slots for which that fails,
 //!    or whose records have grown too long, get a new base (`bases`). It is stored as its difference from the last one.
 //!    A slot that cannot send one costs only its own table (`damaged`).
@@ -28,17 +28,16 @@ pub mod agent;
 mod archive;
 pub mod backup;
 mod bases;
-mod blocks;
 mod changes;
-mod cut;
+pub mod cut;
 mod damaged;
 mod load;
 mod manifest;
 mod merge;
 pub mod moment;
-mod nodes;
+pub mod nodes;
 mod read_ahead;
-mod records;
+pub mod records;
 pub mod repository;
 pub mod restore;
 mod writing;

@@ -14,8 +14,8 @@ use haypile_replication::protocol::position::{Position, SlotName};
 use rustc_hash::FxHashMap;
 
 /// The positions that a slot has gone through.
-struct Path {
-    /// The slot's place in `Cut::positions`.
+pub struct Path {
+    /// For the archive: the slot's place in `Cut::positions`.
     place: usize,
     from: Position,
     /// The last position of each term, oldest first.
@@ -23,12 +23,16 @@ struct Path {
 }
 
 impl Path {
-    fn end(&self) -> Position {
+    pub fn new(from: Position) -> Path {
+        Path { place: 0, from, ends: vec![from] }
+    }
+
+    pub fn end(&self) -> Position {
         self.ends[self.ends.len() - 1]
     }
 
     /// `term_before`: that of the slot's previous record in the log, if it is known.
-    fn extend(&mut self, at: Position, term_before: Option<u64>) -> bool {
+    pub fn extend(&mut self, at: Position, term_before: Option<u64>) -> bool {
         let end = self.end();
         let begins_term = at.term > end.term && (end.index == 0 || term_before == Some(end.term));
         let continues = at.index == end.index + 1 && (at.term == end.term || begins_term);
@@ -39,7 +43,7 @@ impl Path {
         continues
     }
 
-    fn has(&self, at: Position) -> bool {
+    pub fn has(&self, at: Position) -> bool {
         !self.from.is_after(at) && self.ends.iter().any(|end| end.term == at.term && at.index <= end.index)
     }
 
@@ -73,7 +77,7 @@ impl<'c> Follower<'c> {
         let ends =
             manifest.slots().enumerate().filter_map(|(place, (name, slot))| Some((name, place, slot.end?)));
         let ends = ends.filter(|((table, slot), ..)| !set::holds(&last.missing.0, *table, *slot));
-        let paths = ends.map(|(name, place, from)| (name, Path { place, from, ends: vec![from] })).collect();
+        let paths = ends.map(|(name, place, from)| (name, Path { place, ..Path::new(from) })).collect();
         Follower { cuts, last, paths, stored: 0 }
     }
 
@@ -235,13 +239,9 @@ mod tests {
         Position { term: epoch_term(epoch, 0), index }
     }
 
-    fn path(from: Position) -> Path {
-        Path { place: 0, from, ends: vec![from] }
-    }
-
     #[test]
     fn a_new_term_does_not_continue_a_record_that_was_dropped() {
-        let mut path = path(at(1, 5));
+        let mut path = Path::new(at(1, 5));
         assert!(!path.extend(at(3, 6), Some(at(2, 5).term)) && !path.extend(at(3, 6), None));
         assert!(!path.extend(at(1, 7), None) && path.extend(at(1, 6), None));
         assert!(path.extend(at(3, 7), Some(at(1, 6).term)) && !path.extend(at(1, 8), None));
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_replica_stands_in_only_for_a_primary_that_got_no_further() {
-        let mut path = path(at(1, 5));
+        let mut path = Path::new(at(1, 5));
         assert!(path.ends_epoch_at(at(1, 5)));
         let restarted = Position { term: at(1, 0).term + 1, index: 6 };
         assert!(path.extend(restarted, Some(at(1, 0).term)) && path.extend(at(2, 7), Some(restarted.term)));

@@ -1,13 +1,13 @@
 //! The objects in the location of a cluster's backups or archive. Objects with other names are not haypile's, and are
 //! never read or removed.
 
-use super::blocks;
 use super::manifest::{Extent, Manifest, PIECE_BYTES, Piece};
 use super::read_ahead::ReadAhead;
 use bytes::{Bytes, BytesMut};
 use haypile_base::limits::cluster_backup::CHUNK_BYTES;
 use haypile_cluster::backups::{Kind, Settings};
 use haypile_cluster::entries::{from_json, to_json};
+use haypile_control::cluster_backup::blocks;
 use haypile_control::cluster_backup::items::{Item, Items};
 use haypile_replication::archive::location::{Location, Retrying, is_remote};
 use serde::{Deserialize, Serialize};

@@ -451,7 +451,8 @@ fn start_replicator(
 fn start_cluster_backups(common: &Common) -> Result<(), Fault> {
     let Some((registry, _)) = common.cluster.clone() else { return Ok(()) };
     let (id, node) = (common.data.identity.id.clone(), common.node.clone());
-    Agent { id, registry, node, published: common.published.clone() }.start()
+    let agent = Agent { id, registry, node, published: common.published.clone() };
+    crate::standby::start(&agent).and_then(|()| agent.start())
 }
 
 /// Starts the archive's thread, if there is an archive. It sends its requests to the node through the second value.

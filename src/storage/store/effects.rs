@@ -47,6 +47,9 @@ impl Origin {
     /// Internal: the command that has written such elements commits.
     #[doc(hidden)]
     pub const LARGE_VALUE: Origin = Origin(17);
+    /// Internal: a standby cluster becomes a source. See `skips_indexes`.
+    #[doc(hidden)]
+    pub const PROMOTION: Origin = Origin(18);
 }
 
 impl Unprepared {
@@ -319,6 +322,13 @@ pub fn append_body(body: &mut Vec<u8>, other: &[u8]) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("log body: {0}")]
 pub struct BodyError(pub &'static str);
+
+/// Internal: whether this record may have any higher index than the one before it in its term. The versions of values are
+/// made from indexes, so a standby that is promoted must go on above those of its source.
+#[doc(hidden)]
+pub fn skips_indexes(body: &[u8]) -> bool {
+    origin(body) == Some(Origin::PROMOTION)
+}
 
 /// The origin of a body, without decoding the rest.
 pub fn origin(body: &[u8]) -> Option<Origin> {

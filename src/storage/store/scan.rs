@@ -294,7 +294,7 @@ impl<'d> View<'d> {
         let (mut scan, mut records) = (self.rows_between(generation, from, to, false).scan, Vec::new());
         while let Some(entry) = scan.next_entry()? {
             let item = RowItem::of(entry)?;
-            if is_record(item.name) && !transaction_records::is_marker(item.name) {
+            if transaction_records::is_of_transaction(item.name) {
                 records.push((Bytes::copy_from_slice(item.name), item.row()?));
             }
         }

@@ -1,6 +1,7 @@
 //! The prepare records and decisions of distributed transactions. They are string rows under reserved names, so they are
 //! replicated, moved and backed up with their slot like any key, but no scan of keys shows them. FORMAT.md, "Records of
-//! distributed transactions", has the layout. The markers of unprepared elements are such rows too.
+//! distributed transactions", has the layout. The markers of unprepared elements and the rows of a standby cluster
+//! have such names too.
 
 use super::row::{Body, Row};
 use bytes::Bytes;
@@ -17,6 +18,9 @@ const NAME_BYTES: usize = PREFIX.len() + TAG_BYTES + 1 + size_of::<u64>() + size
 pub const PREPARE: u16 = 0;
 pub const DECISION: u16 = 1 << 15;
 const MARKER: u16 = u16::MAX;
+/// Internal: the part number of the rows in which a standby cluster keeps what it has of its source.
+#[doc(hidden)]
+pub const STANDBY: u16 = MARKER - 1;
 
 /// Whether this is the name of a prepare record or a decision.
 #[inline]
@@ -29,6 +33,20 @@ pub fn is_record(name: &[u8]) -> bool {
 #[inline]
 pub fn is_marker(name: &[u8]) -> bool {
     is_record(name) && name.ends_with(&MARKER.to_be_bytes())
+}
+
+/// Internal.
+#[doc(hidden)]
+#[inline]
+pub fn is_of_standby(name: &[u8]) -> bool {
+    is_record(name) && name.ends_with(&STANDBY.to_be_bytes())
+}
+
+/// Internal: like `is_record`, without the other rows that have such names.
+#[doc(hidden)]
+#[inline]
+pub fn is_of_transaction(name: &[u8]) -> bool {
+    parse_name(name).is_some_and(|(_, part)| part < STANDBY)
 }
 
 /// Internal: the value of a marker.

@@ -2,6 +2,7 @@
 
 use super::{SharedState, apply, blocking, libraries, parameters, peers, sync, users};
 use crate::cluster::Cluster;
+use bytes::Bytes;
 use haypile_base::audit::Author;
 use haypile_base::config::shared::Values;
 use haypile_base::config::{self, Config};
@@ -14,7 +15,7 @@ use haypile_cluster::shared::state::{Head, State, encode};
 use haypile_commands::acl::{self, Users};
 use haypile_commands::change::{Change, LibraryChange, Parameters};
 use haypile_commands::program::registry;
-use haypile_commands::script::Sha;
+use haypile_commands::script::{Policy, Sha};
 use haypile_engine::scheduler::messages::CoreRequest;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -334,4 +335,10 @@ pub async fn restore_users(cluster: &Rc<Cluster>, text: &[u8]) -> Result<(), Cli
     };
     write(cluster, 0, plan_on).await?;
     spread(cluster, false).await
+}
+
+pub async fn restore_functions(cluster: &Rc<Cluster>, dump: Option<Bytes>) -> Result<(), ClientError> {
+    let restore = |payload| LibraryChange::Restore { payload, policy: Policy::Flush };
+    change_shared(cluster, &Change::Libraries(dump.map_or(LibraryChange::Flush, restore)), 0).await?;
+    spread(cluster, true).await
 }

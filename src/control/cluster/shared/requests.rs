@@ -72,6 +72,10 @@ async fn answer_node(cluster: &Rc<Cluster>, request: &[u8]) -> Result<Response, 
         Request::RestoreUsers(text) => {
             edit::restore_users(cluster, &decode(&text).map_err(error)?).await.map(|()| Response::Done)?
         }
+        Request::RestoreFunctions(dump) => {
+            let dump = dump.as_deref().map(decode).transpose().map_err(error)?;
+            edit::restore_functions(cluster, dump.map(Into::into)).await.map(|()| Response::Done)?
+        }
         Request::Users => Response::Users(users::lines()),
         Request::ShareUsers { lines, .. } if lines != users::lines() => {
             return Err(error("its users have changed meanwhile"));

@@ -14,7 +14,7 @@ use crate::common::latches;
 use crate::common::snapshot::snapshot;
 use crate::primary::audit;
 use crate::replica::discard::Discard;
-use crate::replica::dropped::{self, Log, SavedTails};
+use crate::replica::dropped::{self, Log};
 use crate::replica::incomplete::Accepted;
 use crate::replica::patched_values::Snapshots;
 use haypile_base::clock::now_ms;
@@ -83,7 +83,7 @@ impl PrimaryLink {
                     return Ok((Event::Stranger { why }, None));
                 }
                 let saved = dropped.save_with(&primary, tails, (&logs, &snapshots), now_ms())?;
-                log_saved(&saved);
+                dropped::log_saved(&saved);
                 audit::log_truncated(&saved.tails);
                 sometimes!(DroppedRecordsSaved, saved.records > 0);
                 let accepted = node.map(|primary| Accepted { primary, slots: unrelated });
@@ -227,31 +227,5 @@ impl PrimaryLink {
         invariant!(self.machine.has_its_copies(), "a full sync ends only with all its copies");
         self.awaits = Awaits::Nothing;
         self.incomplete.remove(self.offered_slots().as_deref()).await;
-    }
-}
-
-fn log_saved(saved: &SavedTails) {
-    let (records, slots) = (saved.records, saved.tails.len());
-    let incomplete = saved.tails.iter().filter(|tail| tail.incomplete).count();
-    match &saved.path {
-        Some(path) if saved.again => {
-            tracing::info!(path = %path.display(), records, "dropped records that had been saved before");
-        }
-        Some(path) => tracing::warn!(
-            path = %path.display(),
-            records,
-            slots,
-            "this node had records that are not in its primary's history: they are dropped, and saved here"
-        ),
-        None => {}
-    }
-    if incomplete > 0 {
-        tracing::warn!(
-            slots = incomplete,
-            "the logs do not hold all records of some slots that are copied anew: more may be dropped than was saved"
-        );
-    }
-    for path in &saved.removed {
-        tracing::warn!(path = %path.display(), "removed older dropped records, to stay within the limits");
     }
 }

@@ -176,7 +176,7 @@ impl DiskSpace {
     /// Has keys evicted for the shard's part of what is above a bound. Called when the node's usage is new.
     pub(crate) fn evict(&mut self, shard: &mut Shard, context: &mut Context) {
         let bound = &context.disk;
-        let evicts = bound.settings.policy != EvictionPolicy::NoEviction && !context.published.is_replica();
+        let evicts = bound.settings.policy != EvictionPolicy::NoEviction && !context.published.is_read_only();
         let part = |(of, limit): (Bounded, u64)| {
             let (all, own) = (bound.data(of), self.sizes.get(of).filter(|_| evicts)?);
             if is_far_over(all.guessed_bytes, limit) {

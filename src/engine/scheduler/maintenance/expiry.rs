@@ -117,7 +117,7 @@ impl Expiry {
     pub fn tick(&mut self, shard: &mut Shard, context: &mut Context) {
         let (until_ms, monotonic_ms) = (until_ms(context), context.clock.monotonic_ms());
         // A replica deletes nothing by itself: its primary's log says when.
-        let expires = until_ms > 0 && !context.published.is_replica();
+        let expires = until_ms > 0 && !context.published.is_read_only();
         let admits = expires
             && !context.paused_writes
             && !context.keeps_expired
@@ -248,7 +248,7 @@ impl Expiry {
         context: &mut Context,
     ) -> Vec<DueKey> {
         // The node may have become a replica, or begun a failover or a pause, since the search was started.
-        let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_replica();
+        let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_read_only();
         let mut cold = Vec::new();
         for key in due {
             let may_write = expires && shard.may_write(WriteKind::DELETION) && shard.log.has_capacity();

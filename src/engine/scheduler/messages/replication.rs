@@ -119,8 +119,9 @@ pub struct LinkId {
 }
 
 /// From the replication thread to the owner of a shard. The requests for one shard are done in order, `HoldLog`,
-/// `BeginSegment`, `RetireSegment`, `KeepFiles`, `Relocate`, `Repair`, `Pause`, `Commit` and `Numbers` excepted, which
-/// take effect at once.
+/// `BeginSegment`, `RetireSegment`, `KeepFiles`, `Relocate`, `Repair`, `Pause`, `Commit`, `Numbers` and `RecordNames`
+/// excepted, which take effect at once.
+#[expect(clippy::manual_non_exhaustive, reason = "the hidden variant is in use")]
 pub enum Replicate {
     /// Asks for the positions of the shard's slots: answered by `State`.
     State,
@@ -193,6 +194,9 @@ pub enum Replicate {
     /// Internal: like `Append`, for records that this core decodes.
     #[doc(hidden)]
     AppendRun(Box<Run>),
+    /// Internal: answered by `RecordNames`.
+    #[doc(hidden)]
+    RecordNames,
 }
 
 /// The requests about damage in a shard's files.
@@ -295,6 +299,9 @@ pub enum Replicated {
     Switched(Closing),
     Store(Box<StoreState>),
     Paused(Box<PausedShard>),
+    /// Internal: the names of the shard's prepare records and decisions.
+    #[doc(hidden)]
+    RecordNames(Vec<(TableId, Slot, Bytes)>),
 }
 
 pub struct PausedShard {

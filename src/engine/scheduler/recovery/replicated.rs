@@ -18,7 +18,7 @@ pub(super) fn complete_share(
 ) -> Result<bool, ReplayError> {
     let mut has_begun = false;
     for (touches, body) in replicated_body::decode(body, shard.id)? {
-        let is_next = |touch: &Touch| shard.data.slots.get(touch.table, touch.slot).next_index == touch.index;
+        let is_next = |touch: &Touch| shard.data.slots.is_continued_by(touch, &body);
         if touches.iter().all(is_next) {
             if !std::mem::replace(&mut has_begun, true) {
                 // The log may already have the participant record that opens the share. A duplicate does no harm.

@@ -171,7 +171,7 @@ impl ShardReplication {
 fn continues(shard: &Shard, batch: &ShardBatch) -> Result<(), String> {
     for touch in &batch.touches {
         let next = shard.data.slots.get(touch.table, touch.slot).next_index;
-        if next != touch.index {
+        if !shard.data.slots.is_continued_by(touch, &batch.body) {
             return Err(format!(
                 "record {} of slot {} of table {} has come where {next} is the next",
                 touch.index, touch.slot.0, touch.table.0

@@ -17,7 +17,7 @@ use haypile_storage::store::tx::{Change, Effect};
 #[cold]
 pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context) {
     shard.end_batch();
-    if context.published.is_replica()
+    if context.published.is_read_only()
         || context.paused_writes
         || context.keeps_expired
         || !shard.may_write(WriteKind::DELETION)

@@ -416,7 +416,8 @@ impl Core {
     /// After the node has become a replica, ends the blocking commands that write, as Redis does.
     pub fn end_waits_to_write(&mut self) {
         // This is done only once, since a replica starts no further blocking writes.
-        let followed = std::mem::replace(&mut self.waits.follows, self.owner.context.published.is_replica());
+        let followed =
+            std::mem::replace(&mut self.waits.follows, self.owner.context.published.is_read_only());
         if followed || !self.waits.follows {
             return;
         }

@@ -18,6 +18,7 @@ use haypile_base::slot::set;
 use haypile_engine::scheduler::messages::replication::run::{Run, RunSlot};
 use haypile_engine::scheduler::messages::{ShardBatch, SlotPosition};
 use haypile_storage::binlog::{Lsn, Touch};
+use haypile_storage::store::effects::skips_indexes;
 use haypile_storage::store::effects::{BodyReader, Operation};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -253,13 +254,13 @@ impl Replica {
     fn remove_known_touches(&mut self, record: &mut Record) -> Result<(), String> {
         let all = record.touches.len();
         let (positions, lost) = (&self.positions, &mut self.lost);
-        let mut gap = None;
+        let (mut gap, may_skip) = (None, skips_indexes(&record.body));
         record.touches.retain(|touch| {
             let slot = (touch.table, touch.slot);
             let has = positions.get(slot);
             let here = touch.index <= has.index;
             let other = touch.index == has.index && touch.term != has.term;
-            if other || touch.index > has.index + 1 {
+            if other || touch.index > has.index + 1 && !(may_skip && touch.term == has.term) {
                 lost.insert(slot);
                 gap = Some((*touch, has));
             }

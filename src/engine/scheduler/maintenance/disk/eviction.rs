@@ -101,7 +101,7 @@ impl Eviction {
     pub fn advance(&mut self, shard: &mut Shard, sizes: &mut DataSizes, context: &mut Context) {
         let (policy, monotonic_ms) = (context.disk.settings.policy, context.clock.monotonic_ms());
         // Like expiry, this is the primary's work, and it rests while writes are paused.
-        let may_write = !context.published.is_replica()
+        let may_write = !context.published.is_read_only()
             && !context.published.is_loading()
             && !context.paused_writes
             && !context.keeps_expired;

@@ -6,6 +6,7 @@ use super::shards::{self, Growth, Latching};
 use crate::conn::core::Core;
 use crate::conn::scope::with_core;
 use crate::conn::tasks::unless;
+use haypile_base::error::ClientError;
 use haypile_base::limits::distributed::{BYTES_MAX, KEYS_MAX};
 use haypile_base::slot::ShardId;
 use haypile_base::slot::set;
@@ -84,6 +85,11 @@ impl Latches {
         }
         if self.keys.len() + keys.len() > KEYS_MAX {
             return Err(too_large().into());
+        }
+        // The coordinator may not know yet that the cluster has become a standby. Decisions are still deleted.
+        let writes_keys = exclusive && (is_whole || keys.iter().any(|key| !is_record(&key.1)));
+        if writes_keys && is_first && with_core(|core| core.owner.context.published.is_standby()) {
+            return Err(ClientError::READONLY.into());
         }
         let slots = shards::slots_of(&keys);
         with_core(|core| admit(core, &slots, is_whole, exclusive))?;

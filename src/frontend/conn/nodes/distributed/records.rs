@@ -7,7 +7,7 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_engine::scheduler::messages::ShardWork;
 use haypile_storage::store::effects::Operation;
 use haypile_storage::store::row::{Body, Row, STRING_INLINE_MAX_BYTES};
-use haypile_storage::store::transaction_records::{DECISION, is_marker, parse_name};
+use haypile_storage::store::transaction_records::{DECISION, is_of_transaction, parse_name};
 use haypile_storage::store::tx::{Change, Effect};
 use std::collections::BTreeMap;
 
@@ -82,7 +82,7 @@ pub(super) struct Stored {
 /// decoded.
 pub(super) fn decode(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Stored> {
     let mut values: BTreeMap<_, (Vec<u8>, Vec<Bytes>)> = BTreeMap::new();
-    for (table, slot, name, row) in rows.into_iter().filter(|(.., name, _)| !is_marker(name)) {
+    for (table, slot, name, row) in rows.into_iter().filter(|(.., name, _)| is_of_transaction(name)) {
         let ((id, part), Body::Inline(bytes)) = (parse_name(&name)?, &row.body) else { return None };
         let (value, names) = values.entry(((table, slot), id, part >= DECISION)).or_default();
         value.extend_from_slice(bytes);
@@ -117,6 +117,13 @@ pub fn committed_operations(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Ve
     let Stored { mut prepared, decisions } = decode(rows)?;
     let decided = decisions.iter().filter_map(|decision| prepared.remove(&decision.id));
     Some(decided.flatten().flat_map(|prepared| prepared.record.work.operations).collect())
+}
+
+/// Internal: the operations of the prepare records among these rows.
+#[doc(hidden)]
+pub fn prepared_operations(rows: Vec<(TableId, Slot, Bytes, Row)>) -> Option<Vec<Operation>> {
+    let prepared = decode(rows)?.prepared.into_values().flatten();
+    Some(prepared.flat_map(|prepared| prepared.record.work.operations).collect())
 }
 
 /// Internal: for each prepare record among these rows, its slot and the one that would have its decision.

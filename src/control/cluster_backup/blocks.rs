@@ -1,4 +1,4 @@
-//! The compressed and checksummed blocks of which pieces and manifests consist.
+//! The compressed and checksummed blocks of which pieces and manifests consist, and in which items travel to a standby.
 
 use bytes::{Buf, Bytes, BytesMut};
 
