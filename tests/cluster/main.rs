@@ -43,6 +43,7 @@ mod rights;
 mod shared_state;
 mod single_redis;
 mod stale;
+mod standby;
 mod table_bounds;
 mod table_copies;
 mod table_slots;
