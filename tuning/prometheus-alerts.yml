@@ -127,6 +127,13 @@ groups:
     annotations:
       summary: "The cluster is not backed up ({{ $labels.kind }})"
       action: "haypile cluster status says why."
+  - alert: HaypileStandbyBehind
+    expr: min by (job, role, other) (haypile_standby_lag_seconds) > 60
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The standby lacks the writes of {{ $value | humanizeDuration }} (other site: {{ $labels.other }})"
+      action: "haypile cluster status at the standby says why."
   - alert: HaypileRestarted
     expr: >
       changes(process_start_time_seconds{job="haypile"}[10m]) > 0

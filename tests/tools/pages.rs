@@ -213,6 +213,7 @@ sessions! {
     bench_harness: "bench-harness/README.md",
     bloom: "docs/bloom.md",
     cluster_backups: "docs/cluster-backups.md",
+    standby: "docs/standby.md",
     change_capture: "docs/change-capture.md",
     cluster: "docs/cluster.md",
     cluster_applications: "docs/cluster-applications.md",
