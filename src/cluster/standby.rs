@@ -82,6 +82,8 @@ pub struct Report {
     pub address: String,
     pub safe_until_ms: u64,
     pub is_whole: bool,
+    /// False for the former source of a promoted cluster, until it has asked for a cut.
+    pub follows: bool,
     /// By the id of the source's node, and by shard: the LSN from which it needs the log.
     pub logs: BTreeMap<String, Vec<u64>>,
 }
@@ -117,9 +119,12 @@ pub fn lags(found: &BTreeMap<String, Found>, map: &Map, now_ms: u64) -> Result<V
                 "is being promoted: if that was interrupted, run its command again".into()
             }
             (_, Data::HandedOver) => {
-                "is handing over: if the switchover was interrupted, run it again there".into()
+                "is handing over, so perhaps no site takes writes: if the switchover was interrupted, run it again there".into()
             }
             (_, Data::Returned { .. }) => "is saving the writes that only it has".into(),
+            _ if progress.last_before.is_some_and(|since_ms| since_ms > progress.given_up) => {
+                "waits to take over, so no site takes writes: if the switchover was interrupted, run it again".into()
+            }
             _ if progress.is_whole(standby) => lost(progress.whole_ms),
             _ if progress.missing == 0 => "cannot be promoted until it has copied its slots".into(),
             _ => format!("cannot be promoted until it has copied {} more slots", progress.missing),
@@ -133,10 +138,17 @@ pub fn lags(found: &BTreeMap<String, Found>, map: &Map, now_ms: u64) -> Result<V
             is_whole: progress.is_whole(standby),
         });
     }
-    for Report { address, safe_until_ms, is_whole, .. } in reports(found)? {
+    for Report { address, safe_until_ms, is_whole, follows, .. } in reports(found)? {
         let state = if is_whole { lost(safe_until_ms) } else { "cannot be promoted yet".into() };
-        let (text, behind_ms) =
-            (format!("the standby at {address} {state}"), now_ms.saturating_sub(safe_until_ms));
+        let text = if follows {
+            format!("the standby at {address} {state}")
+        } else {
+            format!(
+                "the former source at {address} does not follow this cluster, and may take writes: keep clients from it, \
+                 and run `haypile cluster follow` with it as the last argument"
+            )
+        };
+        let behind_ms = now_ms.saturating_sub(safe_until_ms);
         lags.push(Lag { is_own: false, address, behind_ms, is_whole, text });
     }
     lags.iter_mut().for_each(|lag| lag.text = lag.text.replace(char::is_control, " "));

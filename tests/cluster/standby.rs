@@ -293,7 +293,7 @@ fn an_old_source_saves_what_only_it_has_and_fetches_only_those_keys() {
     assert_eq!([client.ask("HLEN {h}renewed"), client.ask("DBSIZE")], [Value::Int(300), Value::Int(205)]);
     new.nodes[0].terminate();
     new.nodes[0].restart();
-    assert!(new.must("status").contains("cannot be promoted yet"));
+    assert!(new.must("status").contains("does not follow this cluster, and may take writes"));
     old.nodes[0].restart();
     old.await_served();
     assert!(follow(&old, &new).contains("saved and dropped"));
@@ -349,6 +349,7 @@ fn a_switchover_is_given_up_only_at_the_standby_and_scripts_that_read_do_not_hol
     command.kill().unwrap();
     command.wait().unwrap();
     refused(&source, "promote", "--cancel");
+    eventually("the standby says so", || standby.must("status").contains("no site takes writes"));
     assert!(standby.must("switchover --cancel").contains("the source takes writes"));
     assert_eq!(client.ask("SET other 2"), Value::ok());
     assert_eq!(standby.nodes[0].client().ask("SET other 3").error_text(), READONLY);
@@ -371,4 +372,19 @@ fn a_switchover_is_given_up_only_at_the_standby_and_scripts_that_read_do_not_hol
     });
     assert!(has_succeeded, "{said}");
     assert_eq!(standby.nodes[0].client().ask("GET other"), Value::bulk("2"));
+}
+
+#[test]
+fn a_promoted_cluster_does_not_follow_its_old_source_because_of_an_earlier_switchover() {
+    let (west, east) = (one_node(1), one_node(1));
+    follow(&east, &west);
+    east.must("switchover");
+    let refusal = west.nodes[0].client().ask("ACL SETUSER dora on");
+    assert!(refusal.error_text().starts_with("READONLY"), "{refusal:?}");
+    west.must("promote --force");
+    assert_eq!(west.nodes[0].client().ask("SET new 1"), Value::ok());
+    refused(&west, &format!("follow {}", east.url), "The source comes first");
+    follow(&east, &west);
+    assert_followed(&west, &east, &[0]);
+    assert_eq!(east.nodes[0].client().ask("GET new"), Value::bulk("1"));
 }

@@ -56,9 +56,10 @@ impl Descriptors {
         if share < FEW {
             tracing::warn!(
                 "this process may have only {} files open, so reads from disk are slower once a shard has {} data \
-                 files: see `ulimit -n` and `maxclients`",
+                 files: see `ulimit -n` and `maxclients`. A limit of {} is enough",
                 self.limit,
-                share.max(OPEN_FILES_PER_SHARD_MIN)
+                share.max(OPEN_FILES_PER_SHARD_MIN),
+                (FEW * usize::from(shards) * 4 / 3 * 16).next_power_of_two()
             );
         }
         share

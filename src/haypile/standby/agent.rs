@@ -247,6 +247,7 @@ impl<'a> Agent<'a> {
             address: self.own.nodes.site.addresses.values().min().cloned().unwrap_or_default(),
             safe_until_ms: self.progress.safe_until_ms(),
             is_whole: self.progress.is_whole(&self.standby),
+            follows: true,
             logs: self.logs.iter().map(|(id, at)| (id.clone(), at.logs.ends.clone())).collect(),
         };
         let request =

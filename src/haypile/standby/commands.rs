@@ -122,6 +122,8 @@ impl Target {
 pub(super) const NO_STANDBY: &str = "this cluster is no standby: it takes writes";
 pub(super) const HANDING_OVER: &str = "this cluster is handing over: run `haypile cluster switchover` on the other one, with --cancel to give it up";
 
+const ORDER: &str = "The source comes first, and the standby last";
+
 fn refused(why: &str) -> String {
     format!("the standby is not promoted: {why}. With --accept-torn it takes writes with what it has")
 }
@@ -136,7 +138,8 @@ fn addresses_of(source: &str) -> Result<Vec<String>, String> {
 
 pub fn follow(options: &Follow) -> Result<ExitCode, String> {
     let (addresses, target) = (addresses_of(&options.source)?, Target::open(&options.of)?);
-    let source = describe_at(&target.login, &addresses).map_err(|why| format!("the source: {why}"))?;
+    let source = describe_at(&target.login, &addresses)
+        .map_err(|why| format!("the source, which must take the standby's login: {why}"))?;
     let standby = match target.known.map.standby() {
         Some(own) => changed(options, own, &source, addresses)?,
         None => new_standby(options, &target, &source, addresses)?,
@@ -220,10 +223,14 @@ fn new_standby(
     let (tables, bytes_per_second) = (selected(options, source)?, options.max_rate.unwrap_or(0));
     let mut gateway = Gateway::new(target.login.clone(), source.cluster.clone());
     let fork: Option<Fork> = gateway.ask(&addresses, SourceRequest::Fork { standby: own.id.clone() })?;
+    let own_fork = Fork::of(&target.store, &source.cluster)?;
+    if own_fork.is_some_and(|own| fork.as_ref().is_none_or(|its| its.index < own.index)) {
+        return Err(format!("this cluster was promoted in place of the one that it should follow. {ORDER}"));
+    }
     let (data, copying) = match fork {
         Some(fork) => {
             println!(
-                "the source was promoted at {}: later writes here are saved and dropped",
+                "the source was promoted at {}: later writes here are dropped, and saved in the folder `dropped` of each node",
                 shown(fork.moment_ms)
             );
             (Data::Returned { force: options.force }, BTreeSet::new())
@@ -241,13 +248,13 @@ fn new_standby(
 fn refuse_data(options: &Follow, own: &Known) -> Result<(), String> {
     const NOT_EMPTY: &str = "only a new cluster can become a standby, or one whose standby was promoted";
     if let Some(added) = own.map.added().next() {
-        return Err(format!("this cluster has the table {}: {NOT_EMPTY}", added.name));
+        return Err(format!("this cluster has the table {}: {NOT_EMPTY}. {ORDER}", added.name));
     }
     let mut failures = Vec::new();
     for server in options.of.servers()? {
         match server.ask_once(STALL_MAX, &["RANDOMKEY"]) {
             Ok(Reply::Nil) => return Ok(()),
-            Ok(_) => return Err(format!("this cluster has keys: {NOT_EMPTY}")),
+            Ok(_) => return Err(format!("this cluster has keys: {NOT_EMPTY}. {ORDER}")),
             Err(why) => failures.push(format!("{server}: {why}")),
         }
     }

@@ -40,6 +40,8 @@ pub struct Fork {
     /// The id of the old source, and its last moment that the other cluster has.
     pub old_source: String,
     pub moment_ms: u64,
+    /// At which the promoted slots go on. A later promotion of either cluster has a higher one.
+    pub index: u64,
     pub tables: BTreeSet<TableId>,
     /// Of the promoted cluster, before its first write.
     pub nodes: BTreeMap<String, NodeAtCut>,
@@ -58,11 +60,14 @@ impl Fork {
         store.remove(FORK)
     }
 
-    /// None unless this cluster was last promoted in place of that one.
+    /// None unless this cluster was last promoted in place of that one, and that one has not followed it since.
+    pub fn of(store: &Store, old_source: &str) -> Result<Option<Fork>, String> {
+        Ok(store.get::<Fork>(FORK)?.filter(|fork| fork.old_source == old_source))
+    }
+
+    /// The same with the positions.
     pub fn read(store: &Store, old_source: &str) -> Result<Option<Fork>, String> {
-        let Some(mut fork) = store.get::<Fork>(FORK)?.filter(|fork| fork.old_source == old_source) else {
-            return Ok(None);
-        };
+        let Some(mut fork) = Fork::of(store, old_source)? else { return Ok(None) };
         for table in &fork.tables {
             let entry = |side: Side| {
                 store.get(&side.key(*table))?.ok_or_else(|| "its registry lacks the fork".to_owned())

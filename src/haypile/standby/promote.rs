@@ -163,11 +163,13 @@ impl Promotion<'_> {
         let address = self.standby.addresses.first().cloned().unwrap_or_default();
         self.store.report(
             &self.standby.source,
-            &Report { address, safe_until_ms: moment_ms, is_whole: false, logs },
+            &Report { address, safe_until_ms: moment_ms, is_whole: false, follows: false, logs },
         )?;
         let (old_source, tables) =
             (self.standby.source.clone(), set::of(positions.into_keys()).into_keys().collect());
-        Fork { old_source, moment_ms, tables, nodes: cut.nodes, positions: Vec::new() }.write(self.store)
+        let index = own.slots.values().map(|slot| slot.own.index).max().unwrap_or(0);
+        Fork { old_source, moment_ms, index, tables, nodes: cut.nodes, positions: Vec::new() }
+            .write(self.store)
     }
 
     fn open(&self, own: &Own) -> Result<(), String> {

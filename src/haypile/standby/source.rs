@@ -62,7 +62,7 @@ impl Source<'_> {
                 to_json(&self.cut(&standby, report, settings)?)
             }
             SourceRequest::Fork { standby } => match self.store.map()?.standby() {
-                Some(_) => return Err("it is a standby".into()),
+                Some(_) => return Err("it has not been promoted yet".into()),
                 None => to_json(&Fork::read(&self.store, &standby)?),
             },
             SourceRequest::HandOver { standby, addresses, bytes_per_second, since_ms } => {
@@ -135,6 +135,10 @@ impl Source<'_> {
             report.logs = cut.nodes.iter().map(|(id, at)| (id.clone(), at.logs.ends.clone())).collect();
         }
         if own.is_none() {
+            // The old source has used the fork. If it is promoted in its turn, the fork must not make it drop its writes.
+            if Fork::of(&self.store, standby)?.is_some() {
+                Fork::remove(&self.store)?;
+            }
             self.store.report(standby, &report)?;
         }
         let last_before = cut.transactions.quiet_since.filter(|_| cut.missing.0.is_empty());

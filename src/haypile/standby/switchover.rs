@@ -69,7 +69,11 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
             );
         }
         (_, None) if !is_near(standby, progress) => {
-            return Err(format!("nothing is changed, because {}", target.known.state));
+            return Err(format!(
+                "nothing is changed, because the standby is not within {} s of its source. Try again later: {}",
+                LAG_MAX_MS / 1000,
+                target.known.state
+            ));
         }
         _ => {
             let since_ms = now_ms().max(handed_over_at.unwrap_or(0).max(progress.given_up) + 1);

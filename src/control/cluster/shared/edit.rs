@@ -57,6 +57,9 @@ pub async fn run(
         record("");
         return Ok(reply);
     }
+    if matches!(change, Change::Users(_)) && cluster.cores.published.is_standby() {
+        return Err(ClientError::new("READONLY A standby has the users of its source. Change them there."));
+    }
     let changed = change_shared(cluster, &change, by).await;
     match &changed {
         Ok(_) => record(""),
