@@ -132,7 +132,7 @@ fn assert_nothing_copied(sites: &Sites) {
 fn lose_source(sites: &mut Sites, round: usize) -> Duration {
     let load = Running::start(&addresses(&sites.source.cluster), 4, 300);
     sleep(Duration::from_millis(1500));
-    let site = if round % 2 == 0 { &mut sites.source } else { &mut sites.standby };
+    let site = if round.is_multiple_of(2) { &mut sites.source } else { &mut sites.standby };
     let killed = rand::random_range(0..site.cluster.nodes.len());
     match round % 5 {
         0 | 1 => site.cluster.nodes[killed].kill9(),
@@ -157,7 +157,7 @@ fn lose_source(sites: &mut Sites, round: usize) -> Duration {
         .split_whitespace()
         .find_map(|word| humantime::parse_rfc3339(word).ok())
         .unwrap_or_else(|| panic!("{said}"));
-    let before = load.end().into_iter().filter(|(_, at)| *at < moment - Duration::from_millis(1)).next_back();
+    let before = load.end().into_iter().rfind(|(_, at)| *at < moment - Duration::from_millis(1));
     let node = sites.standby.cluster.nodes.iter_mut().find_map(|node| node.alive().then_some(node)).unwrap();
     assert_eq!(sum(&mut node.client()), Some(0), "round {round}");
     assert!(
