@@ -296,7 +296,7 @@ fn an_old_source_saves_what_only_it_has_and_fetches_only_those_keys() {
     assert!(new.must("status").contains("does not follow this cluster, and may take writes"));
     old.nodes[0].restart();
     old.await_served();
-    assert!(follow(&old, &new).contains("saved and dropped"));
+    assert!(follow(&old, &new).contains("saved in the folder `dropped`"));
     assert_followed(&new, &old, &[0]);
     assert_eq!(old.nodes[0].client().ask("DBSIZE"), Value::Int(206));
     assert_eq!(old.nodes[0].client().ask("HGETALL {h}renewed").items().len(), 600);
