@@ -4,6 +4,7 @@
 //! rows; old elements that show through after a promotion; slots that are copied although the logs have their records;
 //! writes of an old source that vanish unsaved; two clusters that take writes.
 
+mod damage;
 mod money;
 mod sites;
 

@@ -15,6 +15,8 @@ pub const WORK_WAIT: Duration = Duration::from_secs(4);
 pub const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// A node releases the latches of a round that has made no progress for so long. That is longer than a failover.
 pub const LATCHES_IDLE_MAX: Duration = Duration::from_secs(10);
+/// A standby copies a slot from its source that it finds damaged twice, so long apart. Meanwhile its own copies may heal it.
+pub const DAMAGE_CHECK_EVERY: Duration = Duration::from_secs(10);
 /// If a node has staged more than this, its shards are latched instead of the keys, whose names would fill the memory.
 pub const LATCHED_BY_KEY_MAX_BYTES: u64 = 32 << 20;
 /// A slot that is emptied in a round is copied if more than this is staged for it, since that must fit one record.

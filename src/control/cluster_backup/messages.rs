@@ -101,6 +101,8 @@ pub enum StandbyRequest {
     SaveDropped {
         source: String,
     },
+    /// Answered by `Damaged`.
+    Damaged,
 }
 
 /// What a standby asks of its source as a whole. `standby` is its id.
@@ -135,6 +137,8 @@ pub enum Response {
     Transactions(Transactions),
     /// This slot lacks the value that a patch changes.
     NeedsCopy(TableId, Slot),
+    /// The slots of which the node is the primary, and whose damage it has tried in vain to heal.
+    Damaged(#[serde(with = "all_as_text")] TableSlots),
 }
 
 /// A node during a pause.

@@ -44,6 +44,10 @@ async fn losses(hub: &Hub, shard: ShardId, state: &StoreState) -> Result<Vec<Los
     if state.damaged.is_empty() || cores.published.is_replica() {
         return Ok(Vec::new());
     }
+    // It would differ from its source from then on, and nobody would know.
+    if cores.published.is_standby() {
+        return Err("a standby gives up no keys: it copies damaged slots from its source. If that is lost, promote it first".into());
+    }
     let (snapshot, map, hash) = (snapshot(cores, shard).await?, cores.node.map(), cores.node.hash);
     on_store(move || {
         let (mut near, mut all, _reading) = (files.names_near_damage()?, Vec::new(), snapshot.reading);

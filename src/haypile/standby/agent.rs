@@ -2,13 +2,13 @@
 
 use super::fork::Fork;
 use super::site::{Gateway, Site};
-use super::slots::{Own, REPLACED, Slot, TERM_SHIFT, digests};
+use super::slots::{Own, REPLACED, TERM_SHIFT, digests};
 use super::source::CutAnswer;
 use super::{apply, copy, rejoin, stage};
 use crate::cluster_backup::agent::Agent as Node;
 use crate::cluster_backup::cut::{Cut, NodeAtCut, RETRY_AFTER, digest};
 use haypile_base::limits::cluster_backup::STALL_MAX;
-use haypile_base::limits::standby::{ANSWER_WAIT, ROUND_EVERY};
+use haypile_base::limits::standby::{ANSWER_WAIT, DAMAGE_CHECK_EVERY, ROUND_EVERY};
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
@@ -16,14 +16,12 @@ use haypile_base::sometimes;
 use haypile_base::util::locked;
 use haypile_cluster::backups::Settings;
 use haypile_cluster::entries::to_json;
-use haypile_cluster::map::Map;
 use haypile_cluster::shared::messages::Request as SharedRequest;
 use haypile_cluster::standby::store::Store;
 use haypile_cluster::standby::{Data, Progress, Report, Stage, Standby};
 use haypile_control::cluster_backup::messages::SourceRequest;
 use haypile_io::runtime::executor::release_thread;
 use haypile_replication::protocol::position::SlotName;
-use haypile_storage::store::effects::Origin;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::thread::sleep;
@@ -56,7 +54,10 @@ pub fn run(node: &Node) {
                 while node.published.is_standby() && lock.is_held() == Ok(true) {
                     let outcome = Agent::begin(node, &store, &mut memory)
                         .and_then(|agent| agent.map_or(Ok(()), Agent::run));
-                    outcome.unwrap_or_else(|why| memory.fail(&store, &why));
+                    if let Err(why) = outcome {
+                        memory.fail(&store, &why);
+                        memory.look_for_damage(node, &store);
+                    }
                     sleep(memory.pause());
                 }
             }
@@ -74,7 +75,10 @@ struct Memory {
     failing: Option<(Instant, String)>,
     /// Since when the logs lack records that a missing node of the source may have.
     lacking_since: Option<Instant>,
-    needs_copy: Option<SlotName>,
+    /// The slots that must be copied again, because of their damage or of what they have staged.
+    unfit: TableSlots,
+    /// When the nodes were last asked for damaged slots, and their answer.
+    damaged: Option<(Instant, TableSlots)>,
     /// The source's, once they are followed.
     settings: Arc<Settings>,
     /// When its users and functions were last set, and why that has failed.
@@ -86,6 +90,17 @@ impl Memory {
         self.failing
             .as_ref()
             .map_or(RETRY_AFTER, |(since, _)| (since.elapsed() / 4).clamp(RETRY_AFTER / 6, POLL_EVERY))
+    }
+
+    fn look_for_damage(&mut self, node: &Node, store: &Store) {
+        if self.damaged.as_ref().is_some_and(|(at, _)| at.elapsed() < DAMAGE_CHECK_EVERY) {
+            return;
+        }
+        // A registry that fails is reported by the rounds.
+        let Ok(known) = store.known() else { return };
+        let damaged = Site::new(node.login(), known.addresses).damaged();
+        let (_, before) = self.damaged.replace((Instant::now(), damaged.clone())).unzip();
+        self.unfit = set::union(&self.unfit, &set::common(&damaged, &before.unwrap_or_default()));
     }
 
     fn fail(&mut self, store: &Store, why: &str) {
@@ -137,19 +152,56 @@ impl<'a> Agent<'a> {
             Stage::Stopped | Stage::Promoting(_) => Err(REPLACED.into()),
         })?;
         let (id, round) = (known.id.clone(), u64::from(progress.term) << TERM_SHIFT);
-        let mut own = Own::load(node.login(), known, &standby, progress.term)?;
+        let own = Own::load(node.login(), known, &standby, progress.term, &memory.unfit)?;
         let logs = if progress.round > 0 { store.get(LOGS)?.unwrap_or_default() } else { Logs::new() };
-        // What is staged changes what the slots hold.
-        if own.slots.values().any(|slot| slot.head.is_some_and(|head| head.staged.is_some())) {
-            drop_unfit(&mut own, store, &standby, memory)?;
-            apply::run(&mut own, progress.round)
-                .inspect_err(|_| memory.needs_copy = *locked(&own.nodes.needs_copy))?;
-            own = Own::load(node.login(), store.known()?, &standby, progress.term)?;
-        }
-        own.release()?;
         let (gateway, source) =
             (Gateway::new(node.login(), standby.source.clone()), Site::new(node.login(), BTreeMap::new()));
-        Ok(Some(Agent { node, store, memory, id, standby, progress, own, gateway, source, logs, round }))
+        let mut agent =
+            Agent { node, store, memory, id, standby, progress, own, gateway, source, logs, round };
+        if agent.standby.data == Data::OfSource {
+            agent.recover()?;
+        }
+        agent.own.release().map(|()| Some(agent))
+    }
+
+    /// Completes the last decided round, and keeps clients from the tables that cannot get there.
+    fn recover(&mut self) -> Result<(), String> {
+        let unfit = self.drop_unfit()?;
+        // What is staged changes what the slots hold.
+        if self.own.slots.values().any(|slot| slot.head.is_some_and(|head| head.staged.is_some())) {
+            self.apply(self.progress.round)?;
+            let (known, term) = (self.store.known()?, self.progress.term);
+            self.own = Own::load(self.node.login(), known, &self.standby, term, &unfit)?;
+        }
+        // A slot is behind if all its copies have lost synced records.
+        self.set_copying(&self.standby.copying | &self.own.differing(&self.progress))
+    }
+
+    fn apply(&mut self, round: u64) -> Result<(), String> {
+        let applied = apply::run(&mut self.own, round);
+        self.memory.unfit = set::union(&self.memory.unfit, &locked(&self.own.nodes.unfit));
+        applied
+    }
+
+    /// Returns the slots that it has given up.
+    fn drop_unfit(&mut self) -> Result<TableSlots, String> {
+        let mut unfit = self.memory.unfit.clone();
+        unfit.retain(|table, _| self.standby.follows(*table));
+        if !unfit.is_empty() {
+            tracing::warn!(
+                slots = set::count(&unfit),
+                "some slots of the standby are damaged, so they are copied"
+            );
+            self.copy_again(&unfit)?;
+            self.memory.damaged = None;
+        }
+        self.memory.unfit.clear();
+        Ok(unfit)
+    }
+
+    fn copy_again(&mut self, slots: &TableSlots) -> Result<(), String> {
+        self.set_copying(self.standby.copying.iter().chain(slots.keys()).copied().collect())?;
+        self.own.forget(slots)
     }
 
     fn run(mut self) -> Result<(), String> {
@@ -211,7 +263,14 @@ impl<'a> Agent<'a> {
         if (&copying, Data::OfSource) == (&self.standby.copying, self.standby.data) {
             return Ok(());
         }
-        let map = set_copying(self.store, &self.standby, &copying)?;
+        let what =
+            if copying.is_empty() { "has all slots of its source" } else { "copies slots of its source" };
+        let map = self.store.change_standby(what, |now| match now {
+            Some(now) if now.since_ms == self.standby.since_ms => {
+                Ok(Some(Standby { copying: copying.clone(), data: Data::OfSource, ..now.clone() }))
+            }
+            _ => Err(REPLACED.into()),
+        })?;
         self.standby = map.standby().cloned().ok_or(REPLACED)?;
         let failures = self.own.nodes.site.await_map(&map);
         self.own.take_map(map)?;
@@ -317,6 +376,9 @@ impl<'a> Agent<'a> {
         &mut self,
         CutAnswer { cut, has_all_nodes, last_before, .. }: CutAnswer,
     ) -> Result<bool, String> {
+        // Without its source, a damaged slot is better than none.
+        self.memory.look_for_damage(self.node, self.store);
+        self.drop_unfit()?;
         self.own.confirm()?;
         self.round += 1;
         let missing = self.missing();
@@ -332,8 +394,7 @@ impl<'a> Agent<'a> {
         self.own.confirm()?;
         let missing = self.missing();
         self.decide(&cut, &missing, last_before)?;
-        let applied = apply::run(&mut self.own, self.round);
-        applied.inspect_err(|_| self.memory.needs_copy = *locked(&self.own.nodes.needs_copy))?;
+        self.apply(self.round)?;
         self.set_copying(missing.keys().copied().collect())?;
         if !missing.is_empty() {
             copy::run(&mut self.own, &self.source, &cut, &missing)?;
@@ -360,9 +421,7 @@ impl<'a> Agent<'a> {
                 slots = set::count(lacking),
                 "the logs of the source do not continue some slots, so they are copied"
             );
-            self.set_copying(self.standby.copying.iter().chain(lacking.keys()).copied().collect())?;
-            let is_lacking = |slot: &Slot| set::holds(lacking, slot.name.0, slot.name.1);
-            self.own.write_each(is_lacking, |writer, slot| writer.forget(slot, Origin::SERVER))?;
+            self.copy_again(lacking)?;
         }
         self.memory.lacking_since = None;
         Ok(())
@@ -390,23 +449,4 @@ impl<'a> Agent<'a> {
         self.logs.clone_from(&cut.nodes);
         Ok(())
     }
-}
-
-fn set_copying(store: &Store, standby: &Standby, copying: &BTreeSet<TableId>) -> Result<Map, String> {
-    let what = if copying.is_empty() { "has all slots of its source" } else { "copies slots of its source" };
-    store.change_standby(what, |now| match now {
-        Some(now) if now.since_ms == standby.since_ms => {
-            Ok(Some(Standby { copying: copying.clone(), data: Data::OfSource, ..now.clone() }))
-        }
-        _ => Err(REPLACED.into()),
-    })
-}
-
-/// Has the slot copied in which the last attempt to apply a round has failed for good.
-fn drop_unfit(own: &mut Own, store: &Store, standby: &Standby, memory: &mut Memory) -> Result<(), String> {
-    let Some(name) = memory.needs_copy else { return Ok(()) };
-    set_copying(store, standby, &standby.copying.iter().copied().chain([name.0]).collect())?;
-    own.write_each(|slot| slot.name == name, |writer, slot| writer.forget(slot, Origin::SERVER))?;
-    memory.needs_copy = None;
-    Ok(())
 }

@@ -8,7 +8,6 @@ use haypile_base::knobs::Knob;
 use haypile_base::limits::standby::{BATCH_BYTES, LATCHED_BY_KEY_MAX_BYTES};
 use haypile_base::slot::assignment::Peer;
 use haypile_base::sometimes;
-use haypile_base::util::locked;
 use haypile_control::cluster_backup::blocks;
 use haypile_control::cluster_backup::items::{Item, Items, put_entry};
 use haypile_control::cluster_backup::messages::StandbyRequest;
@@ -121,7 +120,7 @@ fn put_keys(slot: SlotName, bodies: &VecDeque<Bytes>, out: &mut Vec<u8>) -> Resu
 
 impl Records<'_> {
     fn damaged(&self, nodes: &Nodes) -> String {
-        *locked(&nodes.needs_copy) = Some(self.slot.name);
+        nodes.note_unfit(self.slot.name);
         format!("what slot {} of table {} has staged cannot be read", self.slot.name.1.0, self.slot.name.0.0)
     }
 

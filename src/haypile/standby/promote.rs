@@ -2,12 +2,12 @@
 
 use super::apply;
 use super::fork::{Fork, Side};
-use super::site::Positions;
-use super::slots::{Own, digests};
+use super::site::{Positions, Site};
+use super::slots::Own;
 use crate::cluster_backup::cut::Cutter;
 use crate::cluster_backup::nodes::{Failure, Login};
 use haypile_base::slot::TableId;
-use haypile_base::slot::set;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::locked;
 use haypile_cluster::entries::time_shown;
 use haypile_cluster::standby::store::Store;
@@ -53,10 +53,8 @@ impl Promotion<'_> {
             Ok(Progress { term: progress.term + 1, stage, ..progress })
         };
         let mut progress = self.store.change_progress(self.standby, &[], stop).map_err(Failure::Node)?;
-        let known = self.store.known().map_err(Failure::Node)?;
-        let has_own_data = known.map.standby().is_some_and(|standby| standby.data != Data::OfSource);
-        let mut own =
-            Own::load(self.login.clone(), known, self.standby, progress.term).map_err(Failure::Node)?;
+        let mut own = self.load(progress.term).map_err(Failure::Node)?;
+        let has_own_data = own.nodes.map.standby().is_some_and(|standby| standby.data != Data::OfSource);
         // No index is skipped, so whoever follows it can go on.
         if has_own_data && own.slots.values().all(|slot| slot.head.is_none()) {
             return self.open(&own).map(|()| None).map_err(Failure::Node);
@@ -72,10 +70,18 @@ impl Promotion<'_> {
                 );
             }
             progress = self.begin(own, torn.is_empty()).map_err(Failure::Node)?;
-            let known = self.store.known().map_err(Failure::Node)?;
-            own = Own::load(self.login.clone(), known, self.standby, progress.term).map_err(Failure::Node)?;
+            own = self.load(progress.term).map_err(Failure::Node)?;
         }
         self.finish(own, &progress).map_err(Failure::Node)
+    }
+
+    /// If the rows of damaged slots cannot be read, these count as being at another moment.
+    fn load(&self, term: u32) -> Result<Own, String> {
+        let load = |unfit| Own::load(self.login.clone(), self.store.known()?, self.standby, term, &unfit);
+        load(TableSlots::new()).or_else(|why| {
+            let damaged = Site::new(self.login.clone(), self.store.known()?.addresses).damaged();
+            if damaged.is_empty() { Err(why) } else { load(damaged) }
+        })
     }
 
     /// Lets the agent go on.
@@ -86,29 +92,31 @@ impl Promotion<'_> {
             .map_or_else(Failure::Node, |_| Failure::Other(why))
     }
 
-    /// After the last round could not be applied. If it never can in some slot, the next attempt leaves that slot as it is.
+    /// After the last round could not be applied. If it never can in some slot, the next attempt leaves it as it is.
     fn drop_unfit(&self, own: &Own, term: u32, why: String) -> Failure {
-        let Some(name) = *locked(&own.nodes.needs_copy) else { return Failure::Node(why) };
+        let unfit = set::union(&own.nodes.site.damaged(), &locked(&own.nodes.unfit));
+        if unfit.is_empty() {
+            return Failure::Node(why);
+        }
         if !self.accepts_torn {
             return self.give_up(why);
         }
         let forget = || {
             self.store
                 .change_progress(self.standby, &[], |progress| Ok(Progress { whole_ms: 0, ..progress }))?;
-            let mut own = Own::load(self.login.clone(), self.store.known()?, self.standby, term)?;
-            own.write_each(|slot| slot.name == name, |writer, slot| writer.forget(slot, Origin::SERVER))
+            self.load(term)?.forget(&unfit)
         };
         Failure::Node(forget().err().unwrap_or(why))
     }
 
     fn torn_tables(&self, own: &Own, progress: &Progress) -> BTreeSet<TableId> {
-        let (reached, is_copying) = (digests(own.reached()), |table| own.nodes.map.is_copying(table));
+        let differing = own.differing(progress);
         // A table without a digest has slots that are missing, or else the source has added it since, and it is empty.
         let is_torn = |table: &TableId| {
-            let differs = |digest| reached.get(&table.0) != Some(digest);
-            is_copying(*table)
+            own.nodes.map.is_copying(*table)
                 || progress.whole_ms == 0
-                || progress.digests.get(&table.0).map_or(progress.missing > 0, differs)
+                || differing.contains(table)
+                || progress.missing > 0 && !progress.digests.contains_key(&table.0)
         };
         own.slots.keys().map(|(table, _)| *table).filter(is_torn).collect()
     }

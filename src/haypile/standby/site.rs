@@ -4,6 +4,7 @@ use crate::cluster_backup::nodes::{Login, Node, in_parallel};
 use bytes::{Bytes, BytesMut};
 use haypile_base::limits::cluster_backup::IDLE_MAX;
 use haypile_base::limits::standby::{ANSWER_WAIT, BATCH_BYTES};
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::locked;
 use haypile_cluster::entries::from_json;
 use haypile_cluster::map::Map;
@@ -113,6 +114,22 @@ impl Site {
             asked.err().filter(|_| is_needed)
         });
         all.into_iter().flatten().collect()
+    }
+
+    /// The slots that are damaged on their primaries and not healed, as far as these answer.
+    pub fn damaged(&self) -> TableSlots {
+        let request = Request::Standby(StandbyRequest::Damaged);
+        let ask = |id: &String| self.with((id, COPY_WAIT), |node| node.ask(&request, &[]));
+        in_parallel(self.addresses.keys(), ask).into_iter().fold(
+            TableSlots::new(),
+            |all, answer| match answer {
+                Ok((Response::Damaged(slots), _)) => set::union(&all, &slots),
+                other => {
+                    tracing::debug!(why = other.err(), "a node does not say whether it is damaged");
+                    all
+                }
+            },
+        )
     }
 
     /// Has the nodes sync their logs, until most members of each slot have its position, or for so long.

@@ -9,8 +9,8 @@ use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{SlotHash, TableId};
 use haypile_base::util::locked;
 use haypile_cluster::map::Map;
-use haypile_cluster::standby::Standby;
 use haypile_cluster::standby::store::Known;
+use haypile_cluster::standby::{Progress, Standby};
 use haypile_control::cluster_backup::items::{Item, Record, put_entry};
 use haypile_control::cluster_backup::messages::{Response, StandbyRequest};
 use haypile_replication::protocol::position::{Position, SlotName};
@@ -18,7 +18,7 @@ use haypile_storage::store::effects::{Operation, Origin, encode};
 use haypile_storage::store::row::{Body, Row, STRING_INLINE_MAX_BYTES};
 use haypile_storage::store::transaction_records::{RecordNames, STANDBY};
 use haypile_storage::store::tx::{Change, Effect};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64;
@@ -42,8 +42,8 @@ pub struct Nodes {
     pub map: Map,
     slot_hash: String,
     names: Mutex<RecordNames>,
-    /// A slot in which what is staged can never be applied.
-    pub needs_copy: Mutex<Option<SlotName>>,
+    /// The slots in which what is staged can never be applied.
+    pub unfit: Mutex<TableSlots>,
 }
 
 pub struct Slot {
@@ -122,8 +122,10 @@ impl Nodes {
     }
 
     /// Reads the positions, the heads and what is held.
-    fn load(&self, node: &str, slots: Vec<&mut Slot>) -> Result<(), String> {
-        let first_rows = |id: u64| self.read_rows(node, slots.iter().map(|slot| (slot.name, id..id + 1)));
+    fn load(&self, node: &str, slots: Vec<&mut Slot>, unfit: &TableSlots) -> Result<(), String> {
+        let count = |(table, slot): SlotName| u64::from(!set::holds(unfit, table, slot));
+        let first_rows =
+            |id: u64| self.read_rows(node, slots.iter().map(|slot| (slot.name, id..id + count(slot.name))));
         let (mut heads, mut helds) = (first_rows(HEAD)?, first_rows(HELD)?);
         for slot in slots {
             let ((own, head), (own_later, mut held)) =
@@ -151,6 +153,10 @@ impl Nodes {
             (slot.own, slot.held) = (own, Held::decode(held.concat().into()).ok_or_else(damaged)?);
         }
         Ok(())
+    }
+
+    pub fn note_unfit(&self, (table, slot): SlotName) {
+        locked(&self.unfit).entry(table).or_default().insert(slot);
     }
 
     pub fn writer(&self) -> Writer<'_> {
@@ -186,11 +192,17 @@ pub fn digests(positions: impl IntoIterator<Item = (SlotName, Position)>) -> BTr
 }
 
 impl Own {
-    /// `term` is the one that the caller has begun.
-    pub fn load(login: Login, known: Known, standby: &Standby, term: u32) -> Result<Own, String> {
+    /// `term` is the one that the caller has begun. The slots that are `unfit` get no head, since it may be unreadable.
+    pub fn load(
+        login: Login,
+        known: Known,
+        standby: &Standby,
+        term: u32,
+        unfit: &TableSlots,
+    ) -> Result<Own, String> {
         let Known { map, slot_hash, addresses, .. } = known;
-        let (site, names, needs_copy) = (Site::new(login, addresses), Mutex::default(), Mutex::default());
-        let (nodes, mut slots) = (Nodes { site, map, slot_hash, names, needs_copy }, BTreeMap::new());
+        let (site, mut slots) = (Site::new(login, addresses), BTreeMap::new());
+        let nodes = Nodes { site, map, slot_hash, names: Mutex::default(), unfit: Mutex::default() };
         for (group, of) in nodes.map.groups().filter(|(group, _)| standby.follows(group.table)) {
             let primary: Arc<str> = group.primary.as_str().into();
             for name in of.iter().map(|slot| (group.table, *slot)) {
@@ -199,7 +211,8 @@ impl Own {
                 slots.insert(name, Slot { name, primary: primary.clone(), own, head: None, held, head_name });
             }
         }
-        let loaded = in_parallel(by_primary(slots.values_mut()), |(node, slots)| nodes.load(&node, slots));
+        let loaded =
+            in_parallel(by_primary(slots.values_mut()), |(node, slots)| nodes.load(&node, slots, unfit));
         loaded.into_iter().collect::<Result<(), String>>()?;
         let mut rounds = slots.values().filter_map(|slot| slot.head?.staged).map(|staged| staged.round);
         if rounds.any(|round| round >> TERM_SHIFT > term.into()) {
@@ -243,6 +256,12 @@ impl Own {
         all.into_iter().collect()
     }
 
+    /// Deletes the heads of these slots, so that no records continue them.
+    pub fn forget(&mut self, slots: &TableSlots) -> Result<(), String> {
+        let is_meant = |slot: &Slot| set::holds(slots, slot.name.0, slot.name.1);
+        self.write_each(is_meant, |writer, slot| writer.forget(slot, Origin::SERVER))
+    }
+
     /// Waits until most copies of each slot have synced all its records.
     pub fn confirm(&mut self) -> Result<(), String> {
         if self.slots.values().map(|slot| (&slot.name, &slot.own)).eq(&self.confirmed) {
@@ -280,6 +299,13 @@ impl Own {
     /// The positions of the source that the slots have reached. One without a head counts as empty.
     pub fn reached(&self) -> impl Iterator<Item = (SlotName, Position)> {
         self.slots.values().map(|slot| (slot.name, slot.head.unwrap_or_default().at))
+    }
+
+    /// The tables that a decided round has brought to its moment, and that are not there.
+    pub fn differing(&self, progress: &Progress) -> BTreeSet<TableId> {
+        let reached = digests(self.reached());
+        let differs = |(table, digest): &(&u32, &u64)| reached.get(table).is_some_and(|own| own != *digest);
+        progress.digests.iter().filter(differs).map(|(table, _)| TableId(*table)).collect()
     }
 
     /// The slots that must be copied, in whole or in part, if these tables are being copied.
@@ -346,7 +372,7 @@ impl Writer<'_> {
         let Some(records) = self.unsent.remove(node) else { return Ok(()) };
         match self.nodes.site.ask(node, StandbyRequest::Write, &records)?.0 {
             Response::NeedsCopy(table, slot) => {
-                *locked(&self.nodes.needs_copy) = Some((table, slot));
+                self.nodes.note_unfit((table, slot));
                 Err(format!("slot {} of table {} lacks a value that its source has changed", slot.0, table.0))
             }
             _ => Ok(()),

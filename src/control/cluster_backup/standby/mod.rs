@@ -17,7 +17,7 @@ use crate::slots::change::Changes;
 use bytes::Bytes;
 use haypile_base::limits::COPY_NICE;
 use haypile_base::limits::standby::BATCH_BYTES;
-use haypile_base::slot::set;
+use haypile_base::slot::set::{self, TableSlots};
 use haypile_engine::scheduler::messages::{Replicate, Replicated};
 use haypile_io::runtime::priority::give_way;
 use haypile_replication::protocol::position::{Position, SlotName};
@@ -115,6 +115,7 @@ impl Standbys {
                 self.latches.renew();
                 response = write::records(cores, &self.changes, payload).await?;
             }
+            StandbyRequest::Damaged => response = Response::Damaged(unhealed(cores)),
             StandbyRequest::SaveDropped { source } => {
                 let forks = slots_with_keys(payload)?.into_iter().map(|(slot, (at, _))| (slot, at)).collect();
                 sent = dropped::save(cores, self.dropped.clone(), source, forks).await?;
@@ -149,6 +150,12 @@ impl Standbys {
         }
         all
     }
+}
+
+fn unhealed(cores: &Cores) -> TableSlots {
+    let (report, roles) = (cores.published.damage.get(), cores.node.assigned());
+    let led = roles.filter(|_| !report.why_unhealed.is_empty()).map(|roles| roles.own());
+    set::common(&report.slots, &led.unwrap_or_default())
 }
 
 async fn ask_source(request: SourceRequest) -> Result<Vec<u8>, String> {
