@@ -66,6 +66,30 @@ fn last_entries(accounts: impl Iterator<Item = usize>) -> impl Iterator<Item = C
     accounts.map(|account| args!["LINDEX", name(account), "-1"])
 }
 
+fn read_all() -> Vec<Command> {
+    [args!["MULTI"]].into_iter().chain(last_entries(0..ACCOUNTS)).chain([args!["EXEC"]]).collect()
+}
+
+fn summing_right(last_entries: &[Value], what: &str) -> io::Result<Vec<String>> {
+    let entries: Vec<String> = last_entries.iter().map(Value::said).collect();
+    let is_right = !last_entries.iter().any(Value::is_nil)
+        && entries.iter().map(|entry| field(entry, 0)).sum::<i64>() == OPENING_BALANCE * ACCOUNTS as i64;
+    match is_right {
+        true => Ok(entries),
+        false => Err(io::Error::new(ErrorKind::InvalidData, format!("{what} sums wrong\n{entries:?}"))),
+    }
+}
+
+/// A standby may be behind, refuse, or have no keys before its first copy. But it shows no part of a transfer.
+pub fn read_at_standby(connection: &mut Connection) -> io::Result<()> {
+    let replies = connection.call_replica(&read_all());
+    let entries = replies.last().map_or(&[][..], Value::items);
+    if entries.iter().all(Value::is_nil) || connection.judge(entries).is_err() {
+        return Ok(());
+    }
+    summing_right(entries, "a read at a standby").map(drop)
+}
+
 impl Bank {
     /// One read or transfer.
     pub fn work(&self, connection: &mut Connection) -> io::Result<()> {
@@ -115,16 +139,11 @@ impl Bank {
     }
 
     fn read(&self, connection: &mut Connection) -> io::Result<()> {
-        let commands = [args!["MULTI"]].into_iter().chain(last_entries(0..ACCOUNTS)).chain([args!["EXEC"]]);
         let sent = Instant::now();
-        let (replies, ended) = connection.call(&commands.collect::<Vec<_>>());
+        let (replies, ended) = connection.call(&read_all());
         ended.and_then(|()| connection.judge(&replies))?;
         connection.judge(replies[ACCOUNTS + 1].items())?;
-        let entries: Vec<String> = replies[ACCOUNTS + 1].items().iter().map(Value::said).collect();
-        if entries.iter().map(|entry| field(entry, 0)).sum::<i64>() != OPENING_BALANCE * ACCOUNTS as i64 {
-            return Err(io::Error::new(ErrorKind::InvalidData, format!("a read sums wrong\n{entries:?}")));
-        }
-        self.record(sent, Kind::Read(entries));
+        self.record(sent, Kind::Read(summing_right(replies[ACCOUNTS + 1].items(), "a read")?));
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use haypile_tests::generator::Step;
 use std::fmt::{self, Display, Write};
+use std::ops::Range;
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Default)]
@@ -97,8 +98,10 @@ pub enum Fault {
     FullSync(usize),
     /// FAILOVER.
     Failover,
-    /// The replica becomes the primary, and the former primary goes on by itself until `Rejoin`.
+    /// The replica or the standby takes writes, and the former primary or source goes on by itself until `Rejoin`.
     Promote,
+    /// With a standby. The command is killed after so many milliseconds, unless that is 0.
+    Switchover(u64),
     /// In the other setups: the faults of the machines end and all nodes start, but nothing waits for them to recover.
     Rejoin,
     /// The first slot, the last slot and the shard or node. Other events go on meanwhile.
@@ -161,6 +164,7 @@ impl Display for Event {
             Event::Fault(Fault::Swap(one, other)) => write!(out, "swap {one} {other}"),
             Event::Fault(Fault::Order(order)) => write!(out, "order {order}"),
             Event::Fault(Fault::Tool(words)) => write!(out, "tool {words}"),
+            Event::Fault(Fault::Switchover(millis)) => write!(out, "switchover {millis}"),
             Event::Fault(Fault::Wait(millis)) => write!(out, "wait {millis}"),
             Event::Fault(Fault::Await(node, millis, message)) => {
                 write!(out, "{}", format!("await {node} {millis} {message}").trim_end())
@@ -202,6 +206,7 @@ fn event(words: &[&str]) -> Option<Event> {
         ["swap", one, other] => Fault::Swap(one.parse().ok()?, other.parse().ok()?),
         ["order", words @ ..] => Fault::Order(words.join(" ")),
         ["tool", words @ ..] => Fault::Tool(words.join(" ")),
+        ["switchover", millis] => Fault::Switchover(millis.parse().ok()?),
         ["wait", millis] => Fault::Wait(millis.parse().ok()?),
         ["await", node, millis, message @ ..] => {
             Fault::Await(node.parse().ok()?, millis.parse().ok()?, message.join(" "))
@@ -238,6 +243,17 @@ impl Display for Case {
 impl Case {
     pub fn has(&self, setting: &str) -> bool {
         self.settings.iter().any(|own| own == setting)
+    }
+
+    /// The numbers of the nodes at each site. With the setting `standby`, the last three are at the second one.
+    pub fn sites(&self) -> [Range<usize>; 2] {
+        let first = self.nodes.len() - if self.has("standby") { 3 } else { 0 };
+        [0..first, first..self.nodes.len()]
+    }
+
+    /// 0 or 1.
+    pub fn site_of(&self, node: usize) -> usize {
+        usize::from(self.sites()[1].contains(&node))
     }
 
     fn add_line(&mut self, words: &[&str]) -> Option<()> {

@@ -275,8 +275,13 @@ impl Worker {
             if self.connection.as_ref().is_none_or(|open| open.route.generation != route.generation) {
                 self.connection = Connection::open(&route, rand::random_range(0..route.nodes.len())).ok();
                 self.unconfirmed = self.history.len();
+                // Connecting may have taken long.
+                if shared.route.lock().unwrap().generation != route.generation {
+                    continue;
+                }
             }
             let action: Action = match route.has_bank && rand::random_bool(0.6) {
+                true if !route.replicas.is_empty() && rand::random_bool(0.3) => Worker::read_at_standby,
                 true => |worker| worker.shared.bank.work(worker.connection.as_mut().unwrap()),
                 false => ACTIONS[rand::rng().sample(&self.habits.weights)].1,
             };
@@ -379,7 +384,8 @@ impl Worker {
     fn confirm(&mut self) -> io::Result<()> {
         let route = &self.connection().route;
         let Some(replicas) = route.waits_for else { return Ok(()) };
-        let timeout = if !route.replicas.is_empty() && self.number == 0 { "0" } else { "50" };
+        let timeout =
+            if !route.replicas.is_empty() && !route.has_bank && self.number == 0 { "0" } else { "50" };
         let (command, safety) = match replicas > 0 && rand::random_bool(0.7) {
             true => (args!["WAIT", replicas.to_string(), timeout], REPLICATED),
             false => (args!["WAITAOF", "1", "0", "200"], SYNCED),
@@ -408,6 +414,10 @@ impl Worker {
             self.record(sent, lists, Kind::ReadAtReplica(last_items(items)), 1);
         }
         replies.first().map_or(Ok(()), |values| require_whole(values, "at a replica"))
+    }
+
+    fn read_at_standby(&mut self) -> io::Result<()> {
+        bank::read_at_standby(self.connection()).and_then(|()| self.read_at_replica())
     }
 
     fn ask(&mut self, command: Command) -> io::Result<Value> {

@@ -24,7 +24,7 @@ pub fn lasting(server: &Server) -> Data {
     all
 }
 
-fn difference(have: &Data, want: &Data) -> Option<String> {
+pub fn difference(have: &Data, want: &Data) -> Option<String> {
     let key = want.keys().chain(have.keys()).find(|key| have.get(key) != want.get(key))?;
     let [have, want] = [have, want].map(|of| of.get(key).map(|(value, ends)| (short(value), *ends)));
     Some(format!("at {} of table {}: {have:?}, not {want:?}", key.1.escape_ascii(), key.0))

@@ -5,6 +5,7 @@ use crate::{age, message};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::Path;
 
 /// For each message, the last event during which it was logged, and by which node.
@@ -24,10 +25,12 @@ pub struct Logs {
     pub set_aside: Option<usize>,
     /// For `damage::check_bases`.
     pub lacks_base: Option<(usize, String)>,
+    /// The nodes of a standby, which agree only with each other.
+    pub second_site: Range<usize>,
     /// By node.
     bytes_read: BTreeMap<usize, u64>,
-    /// By the subject of `agreed!`: its value, and the node that has logged it first.
-    agreed: BTreeMap<String, (String, usize)>,
+    /// By the subject of `agreed!` and the site: its value, and the node that has logged it first.
+    agreed: BTreeMap<(String, bool), (String, usize)>,
 }
 
 impl Logs {
@@ -43,7 +46,7 @@ impl Logs {
 
     /// A directory that goes back in time takes votes back, which no crash may do. The node's log must have been read.
     pub fn forget_votes(&mut self, node: usize) {
-        self.agreed.retain(|subject, (_, first)| {
+        self.agreed.retain(|(subject, _), (_, first)| {
             *first != node || !subject.starts_with("the vote of registry member")
         });
     }
@@ -72,7 +75,8 @@ impl Logs {
     }
 
     fn compare(&mut self, subject: &str, value: &str, node: usize) {
-        let (known, first) = self.agreed.entry(subject.into()).or_insert_with(|| (value.into(), node));
+        let key = (subject.into(), self.second_site.contains(&node));
+        let (known, first) = self.agreed.entry(key).or_insert_with(|| (value.into(), node));
         self.comparisons += usize::from(*first != node);
         if known != value {
             let text = format!(

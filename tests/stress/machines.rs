@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// Beyond the machines of any case.
-pub const MACHINES: usize = 6;
+pub const MACHINES: usize = 8;
 
 pub fn is_simulated() -> bool {
     std::env::var_os("SIM_MACHINE").is_some()

@@ -25,6 +25,7 @@ mod run;
 mod search;
 mod service;
 mod shrink;
+mod standby;
 mod variables;
 mod yardstick;
 
@@ -294,6 +295,18 @@ fn the_registry_changes_its_voters_through_faults() {
         assert!(report.reached.contains_key("sometimes: voters-changed"), "{:?}", report.reached);
         // Without the lines of `agreed!`, every case would pass their comparison.
         assert!(report.comparisons > 0, "no two nodes have logged the same subject");
+    }
+}
+
+#[test]
+fn a_standby_follows_and_takes_over_through_faults() {
+    if can_simulate() {
+        let (catalog, first) = (Catalog::read(), number("HAYPILE_SEED").unwrap_or(1));
+        for seed in first..first + 2 {
+            let case = standby::case_of(seed, &catalog).to_string().parse().unwrap();
+            let report = must_pass(&format!("standby {seed}"), &case);
+            assert!(report.reached.contains_key("sometimes: standby-round-decided"), "{:?}", report.reached);
+        }
     }
 }
 

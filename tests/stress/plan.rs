@@ -1,7 +1,7 @@
 //! Makes a case from a seed. Each seed has only some kinds of commands and faults, so that it has many of each.
 
 use crate::case::{Case, Event, Fault, Node, Setup};
-use crate::{age, bad_nodes, commands, promises, route};
+use crate::{age, bad_nodes, commands, promises, route, standby};
 use haypile_tests::harness::haypile_binary;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
@@ -22,7 +22,7 @@ const FAST_PATHS: [&str; 7] = [
 ];
 
 /// Settings, each with the chance that it is taken.
-type Choices = &'static [(f64, &'static str)];
+pub type Choices = &'static [(f64, &'static str)];
 const OF_NODE: Choices = &[
     (0.2, "--io-backend=epoll"),
     (0.3, "--direct-reads=yes"),
@@ -41,7 +41,7 @@ const OF_CLUSTER: Choices = &[
     (0.2, "--cluster-replace-seconds=5"),
 ];
 
-fn some_of(choices: Choices, rng: &mut StdRng) -> Vec<String> {
+pub fn some_of(choices: Choices, rng: &mut StdRng) -> Vec<String> {
     let chosen = choices.iter().filter(|(chance, _)| rng.random_bool(*chance));
     chosen.flat_map(|(_, settings)| settings.split(' ').map(str::to_owned)).collect()
 }
@@ -77,7 +77,7 @@ impl Catalog {
     }
 
     /// `shares`: the parts of all knobs that it may get.
-    fn node(&self, shares: &[f64], rng: &mut StdRng) -> Node {
+    pub fn node(&self, shares: &[f64], rng: &mut StdRng) -> Node {
         let (share, mut settings) = (*shares.choose(rng).unwrap(), some_of(OF_NODE, rng));
         // Knobs with the same first word belong to one path, whose deepest states need them all.
         let path =
@@ -110,6 +110,9 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
         if is_simulated { setups.choose_weighted(&mut rng, |(_, weight)| *weight).unwrap().0 } else { Model };
     if setup == Cluster && seed >= DAMAGE_FROM && seed.is_multiple_of(7) {
         return voters_case_of(seed, 2, catalog);
+    }
+    if setup == Cluster && seed >= DAMAGE_FROM && seed % 7 == 1 {
+        return standby::case_of(seed, catalog);
     }
     let mut case = Case { schedule: is_simulated.then_some(seed), setup, ..Case::default() };
     let (counts, choices): (&[usize], Choices) = match setup {
@@ -158,7 +161,7 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
 
 /// Damage is healed only from a copy that has all writes. A replica whose link drops may never be one again if its primary
 /// keeps no log, since a damaged slot cannot be copied.
-fn keep_links_for_healing(case: &mut Case) {
+pub fn keep_links_for_healing(case: &mut Case) {
     let is_damaged = case.has("damage");
     for Node { settings, .. } in case.nodes.iter_mut().filter(|_| is_damaged) {
         if settings.iter().any(|setting| setting == "--binlog-retention-bytes=0") {
@@ -167,7 +170,7 @@ fn keep_links_for_healing(case: &mut Case) {
     }
 }
 
-fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
+pub fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
     if case.has("backups") && !case.has("damage") && rng.random() {
         case.settings.push("cache".into());
     } else {
@@ -182,13 +185,13 @@ fn add_tables_and_bad_nodes(case: &mut Case, rng: &mut StdRng) {
             bad_nodes::add(case, kind, rng);
         }
     }
-    if !case.has("backups") && case.nodes.len() == promises::copies(case) && rng.random() {
+    if !case.has("backups") && case.sites()[0].len() == promises::copies(case) && rng.random() {
         age::add(case, rng);
     }
 }
 
 /// Damages a file in each episode. Often its node crashes before it has noticed.
-fn add_damage(case: &mut Case, rng: &mut StdRng) {
+pub fn add_damage(case: &mut Case, rng: &mut StdRng) {
     case.settings.push("damage".into());
     let events = std::mem::take(&mut case.events);
     for episode in events.split_inclusive(|event| matches!(event, Event::Fault(Fault::Compare))) {
@@ -418,7 +421,7 @@ fn beginning_of(kind: &str, node: usize, nodes: usize, rng: &mut StdRng) -> Vec<
 
 /// One round of faults that meet each other: work of the nodes and a fault that lasts, in either order, and then a sudden
 /// one. Any of them may be missing. Chance alone seldom puts such three on one node, and ends them in time for the next try.
-fn rounds(case: &Case, rng: &mut StdRng) -> Vec<Fault> {
+pub fn rounds(case: &Case, rng: &mut StdRng) -> Vec<Fault> {
     const LASTING: &str =
         "cut holds holds resets resets isolate pause kill fill fill fill slow starve starve error wobble";
     const SUDDEN: &str = "kill power-cut power-cut power-cut aim aim stop stop reset step swap swap swap";
@@ -532,7 +535,7 @@ fn add_episodes(case: &mut Case, rng: &mut StdRng) {
 }
 
 /// One node of a healthy cluster fails for good, often while slots move.
-fn outage(nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
+pub fn outage(nodes: usize, rng: &mut StdRng) -> Vec<Fault> {
     // WAIT counts a copy that is back before the map does.
     let mut faults = vec![Fault::Wait(5_000)];
     if let Some(kind) = ["move", "drain"].get(rng.random_range(0..4)) {

@@ -69,6 +69,8 @@ impl Troubles {
 
     pub fn episode(&self, case: &Case, primary: usize) -> Episode {
         let (without_power, is_split) = (self.without_power(), primary != self.first_primary);
+        let at_one_site = without_power.chunk_by(|a, b| case.site_of(*a) == case.site_of(*b));
+        let most_at_one_site = at_one_site.map(<[usize]>::len).max().unwrap_or(0);
         let is_majority = case.has("--cluster-consistency=majority");
         let loses_unless = match case.setup {
             Setup::Replicas if is_split && without_power.contains(&primary) => Some(0),
@@ -76,7 +78,7 @@ impl Troubles {
             Setup::Replicas if !without_power.contains(&primary) => None,
             // It asks its replicas for what it has lost.
             Setup::Replicas if self.nodes.len() == 1 => Some(SYNCED | REPLICATED),
-            Setup::Cluster if is_majority && without_power.len() < copies(case) - 1 => None,
+            Setup::Cluster if is_majority && most_at_one_site < copies(case) - 1 => None,
             Setup::Cluster if is_majority && case.has("always") => None,
             Setup::Cluster if is_majority || !without_power.is_empty() => Some(0),
             Setup::Cluster => Some(REPLICATED),

@@ -6,6 +6,7 @@ use rand::seq::IndexedRandom;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub type Command = Vec<Vec<u8>>;
@@ -22,6 +23,7 @@ const REFUSALS: [&str; 3] = ["READONLY", "LOADING", "EXECABORT Transaction disca
 pub struct Route {
     /// Those that take writes. For Codis: the node from which keys move, and the one to which they do.
     pub nodes: Vec<SocketAddr>,
+    /// Or the nodes of a standby.
     pub replicas: Vec<SocketAddr>,
     /// When it changes, all clients connect anew.
     pub generation: u64,
@@ -92,6 +94,15 @@ pub fn ask(address: SocketAddr, line: &str) -> Result<Value, String> {
     }
 }
 
+/// As `eventually`, and says why not.
+pub fn recovers(what: &str, mut attempt: impl FnMut() -> Result<(), String>) {
+    let until = Instant::now() + Duration::from_secs(60);
+    while let Err(why) = attempt() {
+        assert!(Instant::now() < until, "{what} not within a minute after the faults\n{why}");
+        sleep(Duration::from_millis(500));
+    }
+}
+
 fn pipeline(client: &mut Client, commands: &[Command], replies: &mut Vec<Value>) -> io::Result<()> {
     client.send_all(commands.iter().map(Vec::as_slice))?;
     // A reply that a kill has cut short is no fault.
@@ -121,6 +132,13 @@ impl Connection {
             false => pipeline(&mut self.client, commands, &mut replies),
         };
         (replies, ended)
+    }
+
+    /// For commands that must all succeed.
+    pub fn call_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, String> {
+        let (replies, ended) = self.call(commands);
+        ended.and_then(|()| self.judge(&replies)).map_err(|error| format!("{}: {error}", self.name))?;
+        Ok(replies)
     }
 
     /// The items of lists at one moment. A write whose client was disconnected may still take effect between two reads.
@@ -153,7 +171,7 @@ impl Connection {
                     pipeline(self.second.insert(target), std::slice::from_ref(command), &mut replies)?;
                 }
                 [Value::Int(1), _] => {
-                    std::thread::sleep(Duration::from_millis(20));
+                    sleep(Duration::from_millis(20));
                     continue;
                 }
                 [Value::Int(2), reply] => return Ok(reply.clone()),

@@ -88,6 +88,7 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
     let (mut report, began) = (Report::default(), Instant::now());
     let is_same_pipeline = |one: &Event, next: &Event| matches!((one, next), (Event::Piped(one), Event::Piped(next)) if one.connection == next.connection);
     let mut logs = Logs::default();
+    logs.second_site = case.sites()[1].clone();
     // Returns whether the case goes on.
     let read_logs = |logs: &mut Logs, world: &mut dyn World, event: usize| {
         world.nodes().iter().for_each(|node| logs.read(&node.log_path(), machine_of(node) - 1, event));

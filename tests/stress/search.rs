@@ -4,6 +4,7 @@
 use crate::case::{Case, Setup};
 use crate::logs::Reached;
 use crate::plan::{Catalog, case_of, variation};
+use crate::variables::is_wanted;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -32,8 +33,9 @@ impl Search {
 
     /// A variation depends on the cases before it, so only its saved text replays it.
     pub fn case(&self, seed: u64) -> Case {
-        let varied = (seed % VARIED == 1).then(|| self.vary_rarest(seed)).flatten();
-        varied.unwrap_or_else(|| case_of(seed, self.is_simulated, &self.catalog))
+        let fresh = case_of(seed, self.is_simulated, &self.catalog);
+        // In a search for one setup, most seeds are left out. Variations must not take their place.
+        (seed % VARIED == 1 && is_wanted(&fresh)).then(|| self.vary_rarest(seed)).flatten().unwrap_or(fresh)
     }
 
     fn vary_rarest(&self, seed: u64) -> Option<Case> {

@@ -9,8 +9,9 @@ use crate::damage;
 use crate::history::{Episode, Operation};
 use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
-use crate::route::{Command, Connection, Route, SLOTS, ask};
+use crate::route::{Command, Connection, Route, SLOTS, ask, recovers};
 use crate::run::World;
+use crate::standby::{Site, Standby};
 use crate::{age, backups, bank};
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Server, Value};
@@ -29,7 +30,10 @@ pub struct Service {
     clients: Clients,
     /// In `Setup::Replicas`. In `Setup::Codis`, keys move away from it.
     primary: usize,
-    url: String,
+    /// The second one has nodes only in a case with a standby.
+    sites: [Site; 2],
+    /// From the moment at which the second site may follow.
+    standby: Option<Standby>,
     /// A key for each of `SLOTS`.
     probes: Vec<String>,
     troubles: Troubles,
@@ -50,23 +54,9 @@ pub struct Service {
     set_back: BTreeMap<usize, i64>,
 }
 
-/// As `eventually`, and says why not.
-fn recovers(what: &str, mut attempt: impl FnMut() -> Result<(), String>) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while let Err(why) = attempt() {
-        assert!(Instant::now() < until, "{what} not within a minute after the faults\n{why}");
-        sleep(Duration::from_millis(500));
-    }
-}
-
 /// Commands that must all succeed, on a connection of their own.
 fn call(route: &Route, node: usize, commands: &[Command]) -> Result<Vec<Value>, String> {
-    let mut connection = Connection::open(route, node).map_err(|error| error.to_string())?;
-    let (replies, ended) = connection.call(commands);
-    ended
-        .and_then(|()| connection.judge(&replies))
-        .map_err(|error| format!("{}: {error}", connection.name))?;
-    Ok(replies)
+    Connection::open(route, node).map_err(|error| error.to_string())?.call_all(commands)
 }
 
 fn probe(slot: u16) -> String {
@@ -102,11 +92,20 @@ impl World for Service {
             [("aged", "quiet --slots 12 --consistency majority"), ("cache", "cache --slots 12 --copies 1")]
         {
             if self.case.has(setting) {
-                age::add_table(&self.url, &self.clients.route().clone(), table);
+                age::add_table(self.url(), &self.clients.route().clone(), table);
             }
         }
         self.clients.fill();
-        self.compare();
+        let follow = |this: &mut Service| {
+            this.standby = this.case.has("standby").then(|| Standby::new(this.sites.clone(), &this.clients));
+        };
+        if self.case.has("first-copy") {
+            self.compare();
+            follow(self);
+        } else {
+            follow(self);
+            self.compare();
+        }
         self.clients.start(self.case.clients);
         self.clients.follow_logs();
     }
@@ -117,9 +116,9 @@ impl World for Service {
             Fault::Wait(millis) => {
                 let wait = Duration::from_millis(millis);
                 let busy = self.clients.be_busy().min(wait);
-                sleep(wait - busy);
+                self.wait(wait - busy);
                 self.clients.be_busy();
-                sleep(busy);
+                self.wait(busy);
             }
             Fault::Await(node, millis, ref message) => {
                 self.clients.be_busy();
@@ -147,6 +146,7 @@ impl World for Service {
             // Only a copy that keeps up can heal damage.
             Fault::Swap(one, other)
                 if one != other
+                    && self.case.site_of(one) == self.case.site_of(other)
                     && self.swapped.is_none()
                     && self.troubles.damaged.is_none_or(|node| [one, other].contains(&node)) =>
             {
@@ -154,6 +154,7 @@ impl World for Service {
                 self.swapped = Some((one, other));
             }
             Fault::Order(ref text) => self.order(text),
+            Fault::Promote | Fault::Switchover(_) if self.standby.is_some() => self.change_roles(fault),
             Fault::Promote if self.nodes.len() > 1 => self.promote(),
             Fault::FullSync(node)
                 if node < self.nodes.len()
@@ -172,8 +173,9 @@ impl World for Service {
                 let named = |words: String, (at, node): (usize, &Server)| {
                     words.replace(&format!("@{at}"), &node.address().to_string())
                 };
-                let (url, words) =
-                    (self.url.clone(), self.nodes.iter().enumerate().fold(words.clone(), named));
+                let is_named = |site: &&Site| site.nodes.clone().any(|at| words.contains(&format!("@{at}")));
+                let url = self.sites.iter().find(is_named).map_or(self.url(), |site| &site.url).to_owned();
+                let words = self.nodes.iter().enumerate().fold(words.clone(), named);
                 let words = words.replace("@backups", &backups::location(&self.nodes[0], "backups"));
                 self.meanwhile(move || drop(cluster::tool(&url, &words)));
             }
@@ -195,6 +197,7 @@ impl World for Service {
         let mut history = self.clients.stop(Vec::new());
         self.compare();
         history.episodes = self.episodes.clone();
+        history.episodes.extend(self.standby.iter().flat_map(|standby| standby.losses.clone()));
         self.demotions.iter().for_each(|(port, since)| history.note_demotion(*port, *since));
         if self.case.setup != Setup::Codis {
             // A write after a loss says nothing of those before it.
@@ -207,7 +210,7 @@ impl World for Service {
         self.compare_copies();
         if self.case.has("backups") {
             let route = self.clients.route().clone();
-            backups::check(&self.nodes[0], &self.url, &route, self.case.has("cache"));
+            backups::check(&self.nodes[0], self.url(), &route, self.case.has("cache"));
         }
         if self.case.has("aged") {
             age::check_keys(&self.clients.route().clone());
@@ -226,15 +229,20 @@ impl World for Service {
 impl Service {
     pub fn new(case: &Case) -> Service {
         let mut nodes: Vec<Server> = (0..case.nodes.len()).map(|number| prepare(case, number)).collect();
-        let addresses: Vec<String> = nodes.iter().take(3).map(|node| node.address().to_string()).collect();
-        let (url, first_port) = (format!("haypile://{}/shop", addresses.join(",")), nodes[0].port());
+        let sites = case.sites().map(|numbers| {
+            let addresses = Vec::from_iter(nodes[numbers.clone()].iter().map(Server::address));
+            let seeds = Vec::from_iter(addresses.iter().take(3).map(SocketAddr::to_string));
+            Site { nodes: numbers, addresses, url: format!("haypile://{}/shop", seeds.join(",")) }
+        });
+        let first_port = nodes[0].port();
         let slots = format!("--default-slot-num={SLOTS}");
         let archive = format!("--cluster-archive={}", backups::location(&nodes[0], "archive"));
         for (number, node) in nodes.iter_mut().enumerate() {
+            let url = &sites[case.site_of(number)].url;
             let flags: &[&str] = match case.setup {
-                Setup::Cluster if case.has("backups") => &["--cluster", &url, &slots, &archive],
+                Setup::Cluster if case.has("backups") => &["--cluster", url, &slots, &archive],
                 Setup::Sharding => &["--instance-mode=sharding", "--slot-forward=yes", &slots],
-                Setup::Cluster => &["--cluster", &url, &slots],
+                Setup::Cluster => &["--cluster", url, &slots],
                 _ => &[],
             };
             node.options = node.options.clone().with(flags);
@@ -269,7 +277,8 @@ impl Service {
             nodes,
             clients,
             primary: 0,
-            url,
+            sites,
+            standby: None,
             probes: (0..SLOTS).map(probe).collect(),
             troubles,
             episodes,
@@ -285,9 +294,36 @@ impl Service {
         }
     }
 
+    /// The site that takes writes.
+    fn site(&self) -> &Site {
+        self.standby.as_ref().map_or(&self.sites[0], |standby| &standby.source)
+    }
+
+    fn url(&self) -> &str {
+        &self.site().url
+    }
+
+    fn wait(&mut self, time: Duration) {
+        match &mut self.standby {
+            Some(standby) => standby.wait(time, &self.clients),
+            None => sleep(time),
+        }
+    }
+
+    fn change_roles(&mut self, fault: &Fault) {
+        // From now on it is not one node that has failed.
+        self.troubles.note(&[]);
+        match (fault, self.standby.as_mut().unwrap()) {
+            (Fault::Switchover(millis), standby) => standby.switch_over(*millis),
+            (_, standby) => standby.promote(),
+        }
+    }
+
     fn follow_roles(&self) {
-        let (mut route, mut all) =
-            (self.clients.route(), self.nodes.iter().map(Server::address).collect::<Vec<_>>());
+        let (mut route, mut all) = (
+            self.clients.route(),
+            Vec::from_iter(self.nodes[self.site().nodes.clone()].iter().map(Server::address)),
+        );
         all.rotate_left(self.primary);
         route.replicas = if self.case.setup == Setup::Replicas { all.split_off(1) } else { Vec::new() };
         route.nodes = all;
@@ -323,6 +359,9 @@ impl Service {
         }
         if ["step", "wobble"].contains(&words[0]) {
             self.moment = None;
+        }
+        if let Some(standby) = &mut self.standby {
+            standby.has_right_clocks &= !["step", "wobble", "drift"].contains(&words[0]);
         }
     }
 
@@ -483,6 +522,7 @@ impl Service {
             self.meanwhile(move || drop(ask(address, &command)));
         }
         self.start_all();
+        self.standby.iter_mut().for_each(Standby::go_on);
     }
 
     /// Does what an operator must, and no more.
@@ -516,6 +556,7 @@ impl Service {
         if let Some(node) = self.troubles.damaged {
             recovers("damage heals", || damage::scrub(&self.nodes[node]));
         }
+        self.standby.iter_mut().for_each(|standby| standby.settle(&self.clients));
     }
 
     fn start_all(&mut self) {
@@ -528,7 +569,7 @@ impl Service {
             assert!(
                 Instant::now() < until,
                 "no money moves for a minute\n{}",
-                cluster::tool(&self.url, "status").0
+                cluster::tool(self.url(), "status").0
             );
             self.start_all();
             sleep(self.clients.be_busy());
@@ -541,7 +582,7 @@ impl Service {
         let accounts = bank::opening().map(|command| args!["TYPE", command[1]]);
         let reads = self.clients.keys().into_iter().map(|key| args!["TYPE", key]).chain(accounts);
         let commands: Vec<_> = self.probes.iter().map(|key| args!["INCR", key]).chain(reads).collect();
-        for node in (0..self.nodes.len()).filter(|node| *node != failed) {
+        for (node, _) in self.site().nodes.clone().enumerate().filter(|(_, node)| *node != failed) {
             let call_quickly = || {
                 let began = Instant::now();
                 call(&route, node, &commands)?;
@@ -559,6 +600,7 @@ impl Service {
                 (0..calls).try_for_each(|_| call_quickly().map(|()| sleep(QUICK)))
             });
         }
+        self.standby.iter().for_each(|standby| standby.await_write(Some(failed)));
     }
 
     /// Until every key takes writes through every node, and all copies have them.
@@ -601,7 +643,7 @@ impl Service {
                     .map(|count| args!["WAIT", count.to_string(), "1000"]),
             );
         }
-        for node in 0..if self.case.setup == Setup::Cluster { self.nodes.len() } else { 1 } {
+        for node in 0..if self.case.setup == Setup::Cluster { route.nodes.len() } else { 1 } {
             recovers("the nodes take writes", || {
                 self.overrule_refusals();
                 let replies = call(&route, node, &commands)?;
@@ -634,7 +676,7 @@ impl Service {
     /// Until the registry has as many voters as the nodes allow, which are all up and none of them drained.
     fn await_voters(&self) {
         recovers("the registry has its voters", || {
-            let status = cluster::tool(&self.url, "status").0;
+            let status = cluster::tool(self.url(), "status").0;
             let staying = self.nodes.len() - status.matches("it can be stopped").count();
             let wanted = format!("for the registry, {} node", (staying - 1) / 2);
             let is_so = status.contains(&wanted) && !status.contains("still votes");
@@ -661,6 +703,10 @@ impl Service {
         }
         // Now all that any client has written must reach all copies, and their disks.
         self.await_recovery();
+        if let Some(standby) = &mut self.standby {
+            standby.compare(1 + usize::from(self.case.has("aged")));
+            compare_slots(&self.case, &self.nodes[standby.standby.nodes.clone()]);
+        }
         sleep(Duration::from_millis(300));
         // A sync that began on a slow disk is still slow.
         self.nodes.iter().for_each(|node| node.client().wait_until_durable());
@@ -683,9 +729,11 @@ impl Service {
 
     fn compare_copies(&self) {
         let primary = &self.nodes[self.primary];
-        if matches!(self.case.setup, Setup::Replicas | Setup::Cluster) {
+        let at_second_site = self.sites[1].addresses.first().copied();
+        let has_all_keys = matches!(self.case.setup, Setup::Replicas | Setup::Cluster);
+        for address in [primary.address()].into_iter().chain(at_second_site).filter(|_| has_all_keys) {
             recovers("expired keys are deleted", || {
-                let [counted, seen] = ["DBSIZE", "KEYS *"].map(|line| ask(primary.address(), line));
+                let [counted, seen] = ["DBSIZE", "KEYS *"].map(|line| ask(address, line));
                 let (counted, seen) = (counted?.int(), seen?.items().len() as i64);
                 if counted == Some(seen) {
                     Ok(())
@@ -702,24 +750,23 @@ impl Service {
             eventually("a replica catches up", || caught_up(replica, primary));
             assert_same("a replica", &lasting(replica), &lasting(primary));
         }
-        for slot in (0..SLOTS).filter(|_| matches!(self.case.setup, Setup::Sharding | Setup::Cluster)) {
-            recovers("the copies of a slot agree", || {
-                let digests: Vec<_> = self
-                    .nodes
-                    .iter()
-                    .filter_map(|node| ask(node.address(), &format!("PKCLUSTER DIGEST {slot}")).ok())
-                    .map(|digest| digest.said())
-                    .collect();
-                // The target of a move whose source has crashed stays a replica.
-                let is_cluster = self.case.setup == Setup::Cluster;
-                let are_all = if is_cluster {
-                    digests.len() == promises::copies(&self.case)
-                } else {
-                    !digests.is_empty()
-                };
-                let agree = are_all && digests.iter().all(|digest| *digest == digests[0]);
-                if agree { Ok(()) } else { Err(format!("slot {slot}: {digests:?}")) }
-            });
+        if matches!(self.case.setup, Setup::Sharding | Setup::Cluster) {
+            compare_slots(&self.case, &self.nodes[self.site().nodes.clone()]);
         }
+    }
+}
+
+fn compare_slots(case: &Case, nodes: &[Server]) {
+    for slot in 0..SLOTS {
+        recovers("the copies of a slot agree", || {
+            let digest = |node: &Server| ask(node.address(), &format!("PKCLUSTER DIGEST {slot}")).ok();
+            let digests: Vec<_> = nodes.iter().filter_map(digest).map(|digest| digest.said()).collect();
+            // The target of a move whose source has crashed stays a replica.
+            let is_cluster = case.setup == Setup::Cluster;
+            let are_all =
+                if is_cluster { digests.len() == promises::copies(case) } else { !digests.is_empty() };
+            let agree = are_all && digests.iter().all(|digest| *digest == digests[0]);
+            if agree { Ok(()) } else { Err(format!("slot {slot}: {digests:?}")) }
+        });
     }
 }
