@@ -153,5 +153,8 @@ pub struct Paused {
     /// Of its map, and of its shared state.
     pub epoch: u32,
     pub version: u64,
+    /// Its clock when the pause had ended, and before the pause began. Earlier versions send only the first.
     pub clock_ms: u64,
+    #[serde(default)]
+    pub began_ms: Option<u64>,
 }

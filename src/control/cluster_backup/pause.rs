@@ -122,6 +122,7 @@ async fn run(
     mut resumed: oneshot::Receiver<()>,
 ) -> Outcome {
     let until = Instant::now() + Duration::from_millis(cores.config().cluster_backup_pause_ms.into());
+    let began_ms = Some(now_ms());
     let state = timeout_at(until, stand_still(cores, changes)).await;
     // Dropping the other end of `resumed` is how the pause is ended.
     let is_in_time = state.is_ok() && still.send(()).is_ok() && timeout_at(until, &mut resumed).await.is_ok();
@@ -151,7 +152,7 @@ async fn run(
         sleep(Duration::from_millis(1)).await;
     }
     Ok((
-        Response::Paused(Paused { served, ends, boot_id, epoch, version, clock_ms }),
+        Response::Paused(Paused { served, ends, boot_id, epoch, version, clock_ms, began_ms }),
         items::of_positions(positions),
     ))
 }

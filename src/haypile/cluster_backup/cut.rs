@@ -165,9 +165,17 @@ impl Cutter {
     }
 
     /// The median of the nodes' clocks. If that is set back, time goes on at half speed until it has caught up.
+    ///
+    /// A restore must have no write after its moment, so that is the end of the pause. A promotion must have all writes
+    /// before its moment, so that is the beginning.
     fn time_ms(&mut self, reports: &Reports) -> u64 {
-        let mut clocks: Vec<u64> = reports.values().map(|(paused, _)| paused.clock_ms).collect();
+        let clock =
+            |paused: &Paused| paused.began_ms.filter(|_| self.kind.is_none()).unwrap_or(paused.clock_ms);
+        let mut clocks: Vec<u64> = reports.values().map(|(paused, _)| clock(paused)).collect();
         clocks.sort_unstable();
+        if self.kind.is_none() {
+            return clocks[(clocks.len() - 1) / 2];
+        }
         let least = self.last.0 + 1 + self.last.1.elapsed().as_millis() as u64 / 2;
         let clock_ms = match clocks[..] {
             // A clock that is ahead would name all later cuts too.
