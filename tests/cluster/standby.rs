@@ -15,12 +15,13 @@ use haypile_tests::nodes::cluster::Cluster;
 use haypile_tests::nodes::{admin_page, eventually, metrics};
 use haypile_tests::redis_data::today::{self, Detail, assert_same, describe, run_known};
 use haypile_tests::redis_data::{run_all, values, write};
+use serde_json::{Value as Json, json};
 use std::fs;
 use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const READONLY: &str = "READONLY You can't write against a read only replica.";
 const COPIES: &str = "so they are copied";
@@ -373,6 +374,26 @@ fn a_switchover_is_given_up_only_at_the_standby_and_scripts_that_read_do_not_hol
     });
     assert!(has_succeeded, "{said}");
     assert_eq!(standby.nodes[0].client().ask("GET other"), Value::bulk("2"));
+}
+
+#[test]
+fn a_source_takes_writes_again_if_it_is_told_to_hand_over_after_the_switchover_was_given_up() {
+    let (source, standby) = (one_node(1), one_node(1));
+    follow(&standby, &source);
+    let ask = |of: &Cluster, request: Json| {
+        let reply = of.nodes[0].client().must(&args!["HAYPILE-CLUSTER", "BACKUP", request.to_string(), ""]);
+        reply.items()[0].said().parse::<Json>().unwrap()
+    };
+    let [cluster, id] =
+        [&source, &standby].map(|of| ask(of, json!("Describe"))["Description"]["cluster"].take());
+    let (since_ms, addresses) =
+        (UNIX_EPOCH.elapsed().unwrap().as_millis() as u64, [standby.nodes[0].address()]);
+    standby.must("switchover --cancel");
+    let late = json!({"HandOver": {"standby": id, "addresses": addresses, "bytes_per_second": 0, "since_ms": since_ms}});
+    ask(&source, json!({"Standby": {"OfCluster": {"cluster": cluster, "request": late}}}));
+    assert!(source.must("events").contains("hands over"));
+    await_followed(&source, &standby);
+    assert_eq!(standby.nodes[0].client().ask("SET other 1").error_text(), READONLY);
 }
 
 #[test]

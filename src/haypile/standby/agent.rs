@@ -226,6 +226,7 @@ impl<'a> Agent<'a> {
                     continue;
                 }
             };
+            self.take_back(answer.last_before);
             let is_urgent = answer.is_handing_over;
             if !self.follow_settings(&answer.cut.settings)? {
                 return Ok(());
@@ -323,6 +324,15 @@ impl<'a> Agent<'a> {
         self.source.addresses = cut.nodes.iter().map(|(id, at)| (id.clone(), at.address.clone())).collect();
         self.source.bytes_per_second = self.standby.bytes_per_second;
         Ok(answer)
+    }
+
+    /// The request to hand over may reach the source after the switchover has been given up. No site would take writes.
+    fn take_back(&mut self, handed_over_at: Option<u64>) {
+        let Some(since_ms) = handed_over_at.filter(|ms| *ms <= self.progress.given_up) else { return };
+        let request = SourceRequest::TakeBack { standby: self.id.clone(), since_ms };
+        if let Err(why) = self.gateway.ask::<Vec<String>>(&self.addresses(), request) {
+            tracing::debug!(why, "the source still refuses writes, so the next round asks it again");
+        }
     }
 
     /// False if this cluster has other tables now.

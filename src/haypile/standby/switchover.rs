@@ -57,7 +57,8 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         addresses: standby.addresses.iter().chain(source.nodes.values()).cloned().collect(),
     };
     if options.cancel {
-        switchover.give_up(handed_over_at.unwrap_or(0))?;
+        // The request of the command that was interrupted may still be on its way.
+        switchover.give_up(now_ms().max(handed_over_at.unwrap_or(0)))?;
         println!("the source takes writes, and this cluster follows it");
         return Ok(ExitCode::SUCCESS);
     }
