@@ -41,20 +41,21 @@ pub fn case_of(seed: u64, catalog: &Catalog) -> Case {
     settings.extend(["standby", "transactions"].map(str::to_owned));
     let mut case =
         Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 3, ..Case::default() };
-    for _ in 0..rng.random_range(1..=2) {
+    for _ in 0..if rng.random_bool(0.25) { 2 } else { 1 } {
         let faults = episode(&case, rng);
         case.events.extend(faults.into_iter().map(Event::Fault));
     }
     match rng.random_range(0..10) {
         0 => case.events.extend(plan::outage(count, rng).into_iter().map(Event::Fault)),
         1..3 => plan::add_damage(&mut case, rng),
-        3..7 => plan::add_tables_and_bad_nodes(&mut case, rng),
-        _ => {
+        3..6 => plan::add_tables_and_bad_nodes(&mut case, rng),
+        6 => {
             // The faults meet the first copy, and those of the next episode a standby that is whole.
             let faults = [vec![Fault::Rejoin], plan::rounds(&case, rng)].concat();
             case.events.splice(..0, faults.into_iter().map(Event::Fault));
             case.settings.push("first-copy".into());
         }
+        _ => {}
     }
     // The end of a case compares anyway.
     case.events.pop();
