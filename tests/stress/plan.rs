@@ -1,6 +1,7 @@
 //! Makes a case from a seed. Each seed has only some kinds of commands and faults, so that it has many of each.
 
 use crate::case::{Case, Event, Fault, Node, Setup};
+use crate::variables::is_wanted;
 use crate::{age, bad_nodes, commands, promises, route, standby};
 use haypile_tests::harness::haypile_binary;
 use rand::rngs::StdRng;
@@ -141,7 +142,10 @@ pub fn case_of(seed: u64, is_simulated: bool, catalog: &Catalog) -> Case {
     let may_have_none = setup == Model && !case.has("capture");
     case.clients = *if may_have_none { &[0, 0, 2, 4] } else { &[2, 4, 4, 6] }.choose(&mut rng).unwrap();
     if setup == Model {
-        commands::add(&mut case, rng)
+        // Making them takes long, which a search for another setup would spend on most of its seeds.
+        if is_wanted(&case) {
+            commands::add(&mut case, rng);
+        }
     } else {
         add_episodes(&mut case, &mut rng);
         let can_heal = matches!(setup, Replicas | Cluster) && !case.has("earlier-version");

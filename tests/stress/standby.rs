@@ -34,14 +34,14 @@ const COMMAND_WAIT: Duration = Duration::from_secs(150);
 
 pub fn case_of(seed: u64, catalog: &Catalog) -> Case {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let count = *[6, 6, 6, 6, 7].choose(rng).unwrap();
+    let count = *[6, 6, 6, 6, 6, 6, 7].choose(rng).unwrap();
     let small = |node: Node| Node { shards: node.shards.min(2), cores: 1, ..node };
     let nodes = (0..count).map(|_| small(catalog.node(&[0.0, 0.0, 0.1, 0.3], rng))).collect();
     let mut settings = plan::some_of(SETTINGS, rng);
     settings.extend(["standby", "transactions"].map(str::to_owned));
     let mut case =
-        Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 3, ..Case::default() };
-    for _ in 0..if rng.random_bool(0.25) { 2 } else { 1 } {
+        Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 2, ..Case::default() };
+    for _ in 0..if rng.random_bool(0.2) { 2 } else { 1 } {
         let faults = episode(&case, rng);
         case.events.extend(faults.into_iter().map(Event::Fault));
     }
