@@ -56,7 +56,7 @@ pub fn run(node: &Node) {
                         .and_then(|agent| agent.map_or(Ok(()), Agent::run));
                     if let Err(why) = outcome {
                         memory.fail(&store, &why);
-                        memory.look_for_damage(node, &store);
+                        memory.look_for_damage(|| unreadable(node, &store));
                     }
                     sleep(memory.pause());
                 }
@@ -66,6 +66,14 @@ pub fn run(node: &Node) {
             Err(why) => tracing::debug!(why, "it is unknown whether this node should follow the source"),
         }
     }
+}
+
+/// Only these are given up before the source has answered. If it is lost, a damaged slot is better than none.
+fn unreadable(node: &Node, store: &Store) -> TableSlots {
+    // A registry that fails is reported by the rounds.
+    let Ok(known) = store.known() else { return TableSlots::new() };
+    let standby = known.map.standby().cloned();
+    standby.map(|standby| Own::unreadable(node.login(), known, &standby)).unwrap_or_default()
 }
 
 /// What outlasts a failure.
@@ -92,13 +100,11 @@ impl Memory {
             .map_or(RETRY_AFTER, |(since, _)| (since.elapsed() / 4).clamp(RETRY_AFTER / 6, POLL_EVERY))
     }
 
-    fn look_for_damage(&mut self, node: &Node, store: &Store) {
+    fn look_for_damage(&mut self, look: impl FnOnce() -> TableSlots) {
         if self.damaged.as_ref().is_some_and(|(at, _)| at.elapsed() < DAMAGE_CHECK_EVERY) {
             return;
         }
-        // A registry that fails is reported by the rounds.
-        let Ok(known) = store.known() else { return };
-        let damaged = Site::new(node.login(), known.addresses).damaged();
+        let damaged = look();
         let (_, before) = self.damaged.replace((Instant::now(), damaged.clone())).unzip();
         self.unfit = set::union(&self.unfit, &set::common(&damaged, &before.unwrap_or_default()));
     }
@@ -386,8 +392,7 @@ impl<'a> Agent<'a> {
         &mut self,
         CutAnswer { cut, has_all_nodes, last_before, .. }: CutAnswer,
     ) -> Result<bool, String> {
-        // Without its source, a damaged slot is better than none.
-        self.memory.look_for_damage(self.node, self.store);
+        self.memory.look_for_damage(|| self.own.nodes.site.damaged());
         self.drop_unfit()?;
         self.own.confirm()?;
         self.round += 1;
@@ -405,6 +410,7 @@ impl<'a> Agent<'a> {
         let missing = self.missing();
         self.decide(&cut, &missing, last_before)?;
         self.apply(self.round)?;
+        self.own.release()?;
         self.set_copying(missing.keys().copied().collect())?;
         if !missing.is_empty() {
             copy::run(&mut self.own, &self.source, &cut, &missing)?;

@@ -1,11 +1,11 @@
 //! Logs the records that a decided round has staged, while no client can read their keys.
 
 use super::rows::{Head, STAGED, Staged};
-use super::slots::{MOVED, Nodes, Own, Slot, Writer, by_primary};
+use super::slots::{MOVED, Nodes, Own, ROWS_AT_ONCE, Slot, Writer, by_primary};
 use crate::cluster_backup::nodes::in_parallel;
 use bytes::{Bytes, BytesMut};
 use haypile_base::knobs::Knob;
-use haypile_base::limits::standby::{BATCH_BYTES, LATCHED_BY_KEY_MAX_BYTES};
+use haypile_base::limits::standby::LATCHED_BY_KEY_MAX_BYTES;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::sometimes;
 use haypile_control::cluster_backup::blocks;
@@ -13,13 +13,10 @@ use haypile_control::cluster_backup::items::{Item, Items, put_entry};
 use haypile_control::cluster_backup::messages::StandbyRequest;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::store::effects::{BodyReader, Operation, Origin, encode, outline};
-use haypile_storage::store::row::STRING_INLINE_MAX_BYTES;
 use haypile_storage::store::transaction_records::is_record;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-
-const ROWS_AT_ONCE: u64 = (BATCH_BYTES / STRING_INLINE_MAX_BYTES) as u64;
 
 /// The records that one slot has staged.
 struct Records<'s> {
@@ -39,7 +36,8 @@ struct OfNode<'s> {
     keys: Option<Vec<u8>>,
 }
 
-/// Applies the round that is decided, and discards what other rounds have staged.
+/// Applies the round that is decided, and discards what other rounds have staged. The latches stay until `Own::release`,
+/// since only the caller knows whether all slots are at one moment now.
 pub fn run(own: &mut Own, round: u64) -> Result<(), String> {
     let staged = |slot: &Slot| slot.head.and_then(|head| head.staged);
     own.write_each(
@@ -57,14 +55,12 @@ pub fn run(own: &mut Own, round: u64) -> Result<(), String> {
         let request = StandbyRequest::Latch { round, shards: keys.is_none() };
         nodes.site.ask(id, request, keys.as_deref().unwrap_or_default())?;
     }
-    // After a failure the latches stay, so that readers wait for the next attempt.
     let applied = in_parallel(all, |of| {
         let mut writer = nodes.writer();
         of.slots.into_iter().try_for_each(|records| records.apply(&mut writer))?;
         writer.finish()
     });
-    applied.into_iter().collect::<Result<(), String>>()?;
-    own.release()
+    applied.into_iter().collect()
 }
 
 impl<'s> OfNode<'s> {

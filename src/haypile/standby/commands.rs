@@ -97,8 +97,12 @@ impl Target {
         self.store.change_progress(standby, &[], |progress| Ok(progress.resumed()))
     }
 
-    /// Repeats the promotion through failovers.
-    pub fn promote(&self, promotion: &Promotion<'_>) -> Result<Option<u64>, String> {
+    /// Repeats the promotion through failovers. `refused` makes the error for one that the standby cannot have.
+    pub fn promote(
+        &self,
+        promotion: &Promotion<'_>,
+        refused: impl FnOnce(&str) -> String,
+    ) -> Result<Option<u64>, String> {
         let began = Instant::now();
         loop {
             match promotion.run() {
@@ -318,7 +322,7 @@ pub fn promote(options: &Promote) -> Result<ExitCode, String> {
         };
         return Err(format!("{instead}. With --force both may take writes"));
     }
-    match target.promote(&promotion)? {
+    match target.promote(&promotion, refused)? {
         Some(moment_ms) => {
             println!("this cluster takes writes, with the source's state of {}", shown(moment_ms))
         }

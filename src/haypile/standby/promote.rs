@@ -2,7 +2,7 @@
 
 use super::apply;
 use super::fork::{Fork, Side};
-use super::site::{Positions, Site};
+use super::site::Positions;
 use super::slots::Own;
 use crate::cluster_backup::cut::Cutter;
 use crate::cluster_backup::nodes::{Failure, Login};
@@ -43,7 +43,7 @@ impl Promotion<'_> {
         ))
     }
 
-    /// Returns the moment, or None if the data is at none of the source. `Failure::Other` has changed nothing.
+    /// Returns the moment, or None if the data is at none of the source. After `Failure::Other` it is a standby as before.
     pub fn run(&self) -> Result<Option<u64>, Failure> {
         let stop = |progress: Progress| {
             if self.after.is_some_and(|since_ms| since_ms <= progress.given_up) {
@@ -79,9 +79,13 @@ impl Promotion<'_> {
     fn load(&self, term: u32) -> Result<Own, String> {
         let load = |unfit| Own::load(self.login.clone(), self.store.known()?, self.standby, term, &unfit);
         load(TableSlots::new()).or_else(|why| {
-            let damaged = Site::new(self.login.clone(), self.store.known()?.addresses).damaged();
-            if damaged.is_empty() { Err(why) } else { load(damaged) }
+            let unreadable = self.unreadable()?;
+            if unreadable.is_empty() { Err(why) } else { load(unreadable) }
         })
+    }
+
+    fn unreadable(&self) -> Result<TableSlots, String> {
+        Ok(Own::unreadable(self.login.clone(), self.store.known()?, self.standby))
     }
 
     /// Lets the agent go on.
@@ -94,7 +98,8 @@ impl Promotion<'_> {
 
     /// After the last round could not be applied. If it never can in some slot, the next attempt leaves it as it is.
     fn drop_unfit(&self, own: &Own, term: u32, why: String) -> Failure {
-        let unfit = set::union(&own.nodes.site.damaged(), &locked(&own.nodes.unfit));
+        let Ok(unreadable) = self.unreadable() else { return Failure::Node(why) };
+        let unfit = set::union(&unreadable, &locked(&own.nodes.unfit));
         if unfit.is_empty() {
             return Failure::Node(why);
         }

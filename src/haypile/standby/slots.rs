@@ -5,6 +5,7 @@ use super::site::{Positions, Site};
 use crate::cluster_backup::nodes::{Login, in_parallel};
 use bytes::Bytes;
 use haypile_base::limits::cluster_backup::{CHUNK_BYTES, STALL_MAX};
+use haypile_base::limits::standby::BATCH_BYTES;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{SlotHash, TableId};
 use haypile_base::util::locked;
@@ -25,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The term of whoever has begun a round is in its upper bits.
 pub const TERM_SHIFT: u32 = 32;
+pub const ROWS_AT_ONCE: u64 = (BATCH_BYTES / STRING_INLINE_MAX_BYTES) as u64;
 pub const REPLACED: &str = "another process writes the standby's slots now";
 pub const MOVED: &str = "slots of the standby have changed their primary";
 
@@ -155,6 +157,19 @@ impl Nodes {
         Ok(())
     }
 
+    fn has_lost_rows(&self, slot: &mut Slot) -> bool {
+        let (node, name) = (slot.primary.clone(), slot.name);
+        let read = |ids: Range<u64>| self.read_rows(&node, [(name, ids)]).map(drop);
+        let all = self.load(&node, vec![slot], &TableSlots::new()).and_then(|()| {
+            let end = STAGED + slot.head.and_then(|head| head.staged).map_or(0, |staged| staged.rows);
+            (STAGED..end)
+                .step_by(ROWS_AT_ONCE as usize)
+                .try_for_each(|id| read(id..end.min(id + ROWS_AT_ONCE)))
+        });
+        // A primary that does not answer says nothing of the rows.
+        all.is_err() && read(0..0).is_ok()
+    }
+
     pub fn note_unfit(&self, (table, slot): SlotName) {
         locked(&self.unfit).entry(table).or_default().insert(slot);
     }
@@ -192,14 +207,7 @@ pub fn digests(positions: impl IntoIterator<Item = (SlotName, Position)>) -> BTr
 }
 
 impl Own {
-    /// `term` is the one that the caller has begun. The slots that are `unfit` get no head, since it may be unreadable.
-    pub fn load(
-        login: Login,
-        known: Known,
-        standby: &Standby,
-        term: u32,
-        unfit: &TableSlots,
-    ) -> Result<Own, String> {
+    fn unloaded(login: Login, known: Known, standby: &Standby) -> Own {
         let Known { map, slot_hash, addresses, .. } = known;
         let (site, mut slots) = (Site::new(login, addresses), BTreeMap::new());
         let nodes = Nodes { site, map, slot_hash, names: Mutex::default(), unfit: Mutex::default() };
@@ -211,14 +219,34 @@ impl Own {
                 slots.insert(name, Slot { name, primary: primary.clone(), own, head: None, held, head_name });
             }
         }
-        let loaded =
-            in_parallel(by_primary(slots.values_mut()), |(node, slots)| nodes.load(&node, slots, unfit));
+        Own { nodes, slots, confirmed: Positions::new() }
+    }
+
+    /// `term` is the one that the caller has begun. The slots that are `unfit` get no head, since it may be unreadable.
+    pub fn load(
+        login: Login,
+        known: Known,
+        standby: &Standby,
+        term: u32,
+        unfit: &TableSlots,
+    ) -> Result<Own, String> {
+        let mut own = Own::unloaded(login, known, standby);
+        let loaded = in_parallel(by_primary(own.slots.values_mut()), |(node, slots)| {
+            own.nodes.load(&node, slots, unfit)
+        });
         loaded.into_iter().collect::<Result<(), String>>()?;
-        let mut rounds = slots.values().filter_map(|slot| slot.head?.staged).map(|staged| staged.round);
+        let mut rounds = own.slots.values().filter_map(|slot| slot.head?.staged).map(|staged| staged.round);
         if rounds.any(|round| round >> TERM_SHIFT > term.into()) {
             return Err(REPLACED.into());
         }
-        Ok(Own { nodes, slots, confirmed: Positions::new() })
+        Ok(own)
+    }
+
+    /// The damaged slots whose hidden rows are lost. Any other slot can still reach the decided round.
+    pub fn unreadable(login: Login, known: Known, standby: &Standby) -> TableSlots {
+        let Own { nodes, mut slots, .. } = Own::unloaded(login, known, standby);
+        let is_lost = |name: &SlotName| slots.get_mut(name).is_some_and(|slot| nodes.has_lost_rows(slot));
+        set::of(set::each(&nodes.site.damaged()).filter(is_lost))
     }
 
     /// Goes on with a newer map, unless it has other tables or primaries.

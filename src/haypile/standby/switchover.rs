@@ -2,10 +2,11 @@
 
 use super::commands::{HANDING_OVER, NO_STANDBY, Target, find_source};
 use super::promote::Promotion;
-use super::site::Gateway;
+use super::site::{Gateway, Site};
 use crate::cluster_backup::cut::RETRY_AFTER;
 use haypile_base::clock::now_ms;
 use haypile_base::limits::cluster_backup::STALL_MAX;
+use haypile_base::slot::set;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::standby::store::Known;
 use haypile_cluster::standby::{Data, Progress, Stage, Standby};
@@ -62,6 +63,14 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         println!("the source takes writes, and this cluster follows it");
         return Ok(ExitCode::SUCCESS);
     }
+    // The source may have the only good copy, and would lose it by following.
+    let damaged = Site::new(target.login.clone(), target.known.addresses.clone()).damaged();
+    if !damaged.is_empty() && handed_over_at.is_none() {
+        let slots = set::shown_all(&damaged);
+        return Err(format!(
+            "nothing is changed, because slots {slots} of the standby are damaged. Try again when it has copied them"
+        ));
+    }
     let since_ms = match (progress.stage, handed_over_at) {
         (Stage::Promoting(_), Some(since_ms)) if progress.last_before == Some(since_ms) => since_ms,
         (Stage::Promoting(_), _) => {
@@ -78,17 +87,13 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         }
         _ => {
             let since_ms = now_ms().max(handed_over_at.unwrap_or(0).max(progress.given_up) + 1);
-            switchover.hand_over(since_ms).map_err(|why| match switchover.give_up(since_ms) {
-                Ok(()) => format!("{why}\nNothing is changed: the source takes writes"),
-                Err(also) => {
-                    format!("{why}\nThe source may refuse writes until this command succeeds: {also}")
-                }
-            })?;
+            switchover.hand_over(since_ms).map_err(|why| switchover.fail(&why, since_ms))?;
             since_ms
         }
     };
     let (store, login) = (&target.store, &target.login);
-    target.promote(&Promotion { store, login, standby, accepts_torn: false, after: Some(since_ms) })?;
+    let promotion = Promotion { store, login, standby, accepts_torn: false, after: Some(since_ms) };
+    target.promote(&promotion, |why| switchover.fail(why, since_ms))?;
     Ok(switchover.await_old_source())
 }
 
@@ -127,6 +132,14 @@ impl Switchover<'_> {
                 return Err(format!("the source's last writes have not arrived: {state}"));
             }
             sleep(POLL_EVERY);
+        }
+    }
+
+    /// Gives up, and returns the command's error.
+    fn fail(&mut self, why: &str, since_ms: u64) -> String {
+        match self.give_up(since_ms) {
+            Ok(()) => format!("{why}\nNothing is changed: the source takes writes"),
+            Err(also) => format!("{why}\nThe source may refuse writes until this command succeeds: {also}"),
         }
     }
 

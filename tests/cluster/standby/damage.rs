@@ -47,6 +47,7 @@ fn a_standby_gives_up_no_keys_and_copies_damaged_slots_from_its_source() {
         damage(&mut standby.nodes[0]);
         let said = salvage(&standby.nodes[0]);
         assert!(String::from_utf8_lossy(&said.stderr).contains("a standby gives up no keys"), "{said:?}");
+        refused(&standby, "switchover", "of the standby are damaged");
         eventually("the damage is gone", || status(&standby.nodes[0])["damaged_slots"] == 0);
         assert_followed(&source, &standby, &[0]);
     }
