@@ -5,7 +5,7 @@
 //! end which transfers have happened, and in which order.
 
 use crate::history::History;
-use crate::route::{Command, Connection, SLOTS};
+use crate::route::{Command, Connection, Route, SLOTS};
 use haypile_tests::args;
 use haypile_tests::harness::Value;
 use rand::seq::index::sample;
@@ -84,10 +84,20 @@ fn summing_right(last_entries: &[Value], what: &str) -> io::Result<Vec<String>> 
 pub fn read_at_standby(connection: &mut Connection) -> io::Result<()> {
     let replies = connection.call_replica(&read_all());
     let entries = replies.last().map_or(&[][..], Value::items);
-    if entries.iter().all(Value::is_nil) || connection.judge(entries).is_err() {
+    let is_empty = connection.route.may_lack_first_copy && entries.iter().all(Value::is_nil);
+    if is_empty || entries.is_empty() || connection.judge(entries).is_err() {
         return Ok(());
     }
     summing_right(entries, "a read at a standby").map(drop)
+}
+
+pub fn check_sum(route: &Route) -> Result<(), String> {
+    let replies = Connection::open(route, 0).map_err(|error| error.to_string())?.call_all(&read_all())?;
+    let entries = replies[ACCOUNTS + 1].items();
+    match entries.iter().map(Value::error_text).find(|error| !error.is_empty()) {
+        Some(error) => Err(error),
+        None => summing_right(entries, "a read").map(drop).map_err(|error| error.to_string()),
+    }
 }
 
 impl Bank {

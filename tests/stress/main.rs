@@ -301,12 +301,12 @@ fn the_registry_changes_its_voters_through_faults() {
 #[test]
 fn a_standby_follows_and_takes_over_through_faults() {
     if can_simulate() {
-        let (catalog, first) = (Catalog::read(), number("HAYPILE_SEED").unwrap_or(1));
-        for seed in first..first + 2 {
-            let case = standby::case_of(seed, &catalog).to_string().parse().unwrap();
-            let report = must_pass(&format!("standby {seed}"), &case);
-            assert!(report.reached.contains_key("sometimes: standby-round-decided"), "{:?}", report.reached);
-        }
+        let mut case = standby::case_of(number("HAYPILE_SEED").unwrap_or(1), &Catalog::read());
+        // Without faults, both must succeed.
+        let calm = [Fault::Compare, Fault::Switchover(0), Fault::Compare, Fault::Promote, Fault::Compare];
+        case.events.splice(..0, calm.map(Event::Fault));
+        let report = must_pass("standby", &case.to_string().parse().unwrap());
+        assert!(report.reached.keys().any(|line| line.contains("has promoted")), "{:?}", report.reached);
     }
 }
 

@@ -17,6 +17,8 @@ pub struct Troubles {
     /// Those that every fault has hit.
     pub always_hit: BTreeSet<usize>,
     pub has_wiped: bool,
+    /// The nodes whose loss of power may have lost writes. A standby has acknowledged none.
+    pub may_lose: BTreeSet<usize>,
     /// The node that has a damaged file.
     pub damaged: Option<usize>,
     /// The primary of `Setup::Replicas` at the beginning.
@@ -46,6 +48,7 @@ impl Troubles {
             nodes,
             always_hit: (0..MACHINES).collect(),
             has_wiped: false,
+            may_lose: BTreeSet::new(),
             damaged: None,
             first_primary,
             has_full_sync: false,
@@ -68,7 +71,8 @@ impl Troubles {
     }
 
     pub fn episode(&self, case: &Case, primary: usize) -> Episode {
-        let (without_power, is_split) = (self.without_power(), primary != self.first_primary);
+        let (mut without_power, is_split) = (self.without_power(), primary != self.first_primary);
+        without_power.retain(|node| self.may_lose.contains(node));
         let at_one_site = without_power.chunk_by(|a, b| case.site_of(*a) == case.site_of(*b));
         let most_at_one_site = at_one_site.map(<[usize]>::len).max().unwrap_or(0);
         let is_majority = case.has("--cluster-consistency=majority");

@@ -25,6 +25,8 @@ pub struct Route {
     pub nodes: Vec<SocketAddr>,
     /// Or the nodes of a standby.
     pub replicas: Vec<SocketAddr>,
+    /// The standby may be empty.
+    pub may_lack_first_copy: bool,
     /// When it changes, all clients connect anew.
     pub generation: u64,
     pub table: usize,

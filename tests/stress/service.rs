@@ -353,6 +353,10 @@ impl Service {
             machines.iter().map(|machine| machine.parse::<usize>().unwrap() - 1).collect();
         self.troubles.note(&nodes);
         self.troubles.machines.order(text);
+        // An aimed fault may strike after the roles have changed.
+        if words.contains(&"power-cut") && (words[0] == "aim" || self.site().nodes.contains(&nodes[0])) {
+            self.troubles.may_lose.insert(nodes[0]);
+        }
         if words[0] == "step" {
             let behind = self.set_back.entry(nodes[0] + 1).or_default();
             *behind = 0.max(*behind - words[2].parse::<i64>().unwrap());
@@ -685,7 +689,9 @@ impl Service {
     }
 
     fn compare(&mut self) {
+        let is_calm = self.troubles.is_empty() && self.jobs.is_empty();
         self.repair();
+        self.standby.iter_mut().for_each(|standby| standby.check_refusals(is_calm));
         self.await_recovery_under_load();
         if self.case.has("voters") {
             self.await_voters();
@@ -704,7 +710,7 @@ impl Service {
         // Now all that any client has written must reach all copies, and their disks.
         self.await_recovery();
         if let Some(standby) = &mut self.standby {
-            standby.compare(1 + usize::from(self.case.has("aged")));
+            standby.compare(1 + usize::from(self.case.has("aged")), &self.clients);
             compare_slots(&self.case, &self.nodes[standby.standby.nodes.clone()]);
         }
         sleep(Duration::from_millis(300));

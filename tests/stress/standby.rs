@@ -4,6 +4,7 @@
 //! The clients write at the source and read at both sites. A switchover may lose nothing, and a promotion only what was
 //! acknowledged after the moment that it names.
 
+use crate::bank;
 use crate::case::{Case, Event, Fault, Node, Setup};
 use crate::clients::Clients;
 use crate::copies::{Data, difference};
@@ -146,6 +147,8 @@ pub struct Standby {
     pub has_right_clocks: bool,
     /// The times whose writes the promotions may have lost.
     pub losses: Vec<Episode>,
+    /// In this episode, a command that was not meant to be given up has left the roles as they were.
+    has_refused: bool,
     /// What the commands have printed, for a failure's report.
     said: String,
 }
@@ -153,9 +156,19 @@ pub struct Standby {
 impl Standby {
     pub fn new([source, standby]: [Site; 2], clients: &Clients) -> Standby {
         clients.route().replicas.clone_from(&standby.addresses);
+        clients.route().may_lack_first_copy = true;
         let (state, caught_up, losses, said) =
             (State::Apart(None), Instant::now(), Vec::new(), String::new());
-        Standby { source, standby, state, caught_up, has_right_clocks: true, losses, said }
+        Standby {
+            source,
+            standby,
+            state,
+            caught_up,
+            has_right_clocks: true,
+            losses,
+            has_refused: false,
+            said,
+        }
     }
 
     pub fn promote(&mut self) {
@@ -207,11 +220,11 @@ impl Standby {
             {
                 self.swap_roles(arguments.starts_with("promote").then_some(&said), clients);
             }
-            State::Changing(..) if says(&["the source takes writes", "nothing is changed"]) => {
+            State::Changing(arguments, _)
+                if says(&["the source takes writes", "nothing is changed", "is not promoted"]) =>
+            {
+                self.has_refused |= !arguments.ends_with("--cancel");
                 self.state = State::Following;
-            }
-            State::Changing("promote --force", _) if says(&["is not promoted"]) => {
-                self.state = State::Following
             }
             State::Changing(..) if says(&["can only go on"]) => {
                 self.state = State::Changing("switchover", None)
@@ -255,6 +268,12 @@ impl Standby {
         }
     }
 
+    /// At the end of an episode. Only a fault is a reason to refuse.
+    pub fn check_refusals(&mut self, is_calm: bool) {
+        let is_needless = std::mem::take(&mut self.has_refused) && is_calm && self.has_right_clocks;
+        assert!(!is_needless, "the roles do not change although nothing has failed\n{}", self.described());
+    }
+
     fn described(&self) -> String {
         format!(
             "{}\n{}\n{}",
@@ -288,7 +307,7 @@ impl Standby {
     }
 
     /// While the clients are held: both sites must have the same keys, and only one may take writes.
-    pub fn compare(&mut self, tables: usize) {
+    pub fn compare(&mut self, tables: usize, clients: &Clients) {
         let began = Instant::now();
         self.await_write(None);
         // A write whose client has given up may still run.
@@ -302,6 +321,9 @@ impl Standby {
                 Err(why) => why.contains("READONLY").then_some(()).ok_or(why),
             });
         }
+        clients.route().may_lack_first_copy = false;
+        let route = Route { nodes: self.standby.addresses.clone(), ..clients.route().clone() };
+        recovers("the standby runs a transaction that reads", || bank::check_sum(&route));
         self.caught_up = began;
     }
 }
