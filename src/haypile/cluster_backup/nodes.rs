@@ -10,6 +10,7 @@ use haypile_cluster::entries::{from_json, to_json};
 use haypile_control::cluster_backup::items::{Item, Items};
 use haypile_control::cluster_backup::messages::{Request, Response};
 use haypile_replication::protocol::position::{Position, SlotName};
+use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -18,6 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// A machine that loses its power closes no connection, and some answers are awaited for minutes.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// Says how to log in at the node with a host and a port. On a node, that can change at any time.
 pub type Login = Arc<dyn Fn(&str, u16) -> Result<Server, String> + Send + Sync>;
@@ -54,8 +57,12 @@ impl Node {
         patience: Duration,
     ) -> Result<Node, String> {
         let Peer { host, port } = Peer::parse(address).ok_or_else(|| format!("{address:?} is no address"))?;
-        let client = login(&host, port)?.client(patience).map_err(|why| format!("{address}: {why}"))?;
-        let mut node = Node { address: address.into(), client: Some(client) };
+        let stream =
+            login(&host, port)?.connect_within(patience).map_err(|why| format!("{address}: {why}"))?;
+        let probes = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY).with_retries(3);
+        SockRef::from(stream.tcp()).set_tcp_keepalive(&probes).map_err(|why| format!("{address}: {why}"))?;
+        let mut node = Node { address: address.into(), client: Some(Client::new(stream)) };
+        node.set_patience(patience)?;
         id.map(|id| node.ask(&Request::Is(id.into()), &[])).transpose()?;
         Ok(node)
     }
