@@ -5,7 +5,7 @@
 //! end which transfers have happened, and in which order.
 
 use crate::history::History;
-use crate::route::{Command, Connection, Route, SLOTS};
+use crate::route::{Command, Connection, Route, SLOTS, call};
 use haypile_tests::args;
 use haypile_tests::harness::Value;
 use rand::seq::index::sample;
@@ -92,7 +92,7 @@ pub fn read_at_standby(connection: &mut Connection) -> io::Result<()> {
 }
 
 pub fn check_sum(route: &Route) -> Result<(), String> {
-    let replies = Connection::open(route, 0).map_err(|error| error.to_string())?.call_all(&read_all())?;
+    let replies = call(route, 0, &read_all())?;
     let entries = replies[ACCOUNTS + 1].items();
     match entries.iter().map(Value::error_text).find(|error| !error.is_empty()) {
         Some(error) => Err(error),

@@ -96,6 +96,16 @@ pub fn ask(address: SocketAddr, line: &str) -> Result<Value, String> {
     }
 }
 
+/// Commands that must all succeed, on a connection of their own.
+pub fn call(route: &Route, node: usize, commands: &[Command]) -> Result<Vec<Value>, String> {
+    let mut connection = Connection::open(route, node).map_err(|error| error.to_string())?;
+    let (replies, ended) = connection.call(commands);
+    ended
+        .and_then(|()| connection.judge(&replies))
+        .map_err(|error| format!("{}: {error}", connection.name))?;
+    Ok(replies)
+}
+
 /// As `eventually`, and says why not.
 pub fn recovers(what: &str, mut attempt: impl FnMut() -> Result<(), String>) {
     let until = Instant::now() + Duration::from_secs(60);
@@ -134,13 +144,6 @@ impl Connection {
             false => pipeline(&mut self.client, commands, &mut replies),
         };
         (replies, ended)
-    }
-
-    /// For commands that must all succeed.
-    pub fn call_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, String> {
-        let (replies, ended) = self.call(commands);
-        ended.and_then(|()| self.judge(&replies)).map_err(|error| format!("{}: {error}", self.name))?;
-        Ok(replies)
     }
 
     /// The items of lists at one moment. A write whose client was disconnected may still take effect between two reads.

@@ -9,7 +9,7 @@ use crate::damage;
 use crate::history::{Episode, Operation};
 use crate::machines::{configure, prepare};
 use crate::promises::{self, Troubles};
-use crate::route::{Command, Connection, Route, SLOTS, ask, recovers};
+use crate::route::{Route, SLOTS, ask, call, recovers};
 use crate::run::World;
 use crate::standby::{Site, Standby};
 use crate::{age, backups, bank};
@@ -52,11 +52,6 @@ pub struct Service {
     has_moment: bool,
     /// By machine: how many milliseconds its clock is behind the latest time that it has shown.
     set_back: BTreeMap<usize, i64>,
-}
-
-/// Commands that must all succeed, on a connection of their own.
-fn call(route: &Route, node: usize, commands: &[Command]) -> Result<Vec<Value>, String> {
-    Connection::open(route, node).map_err(|error| error.to_string())?.call_all(commands)
 }
 
 fn probe(slot: u16) -> String {

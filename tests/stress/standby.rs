@@ -10,7 +10,7 @@ use crate::clients::Clients;
 use crate::copies::{Data, difference};
 use crate::history::Episode;
 use crate::plan::{self, Catalog, Choices, between};
-use crate::route::{Connection, Route, ask, recovers};
+use crate::route::{Route, ask, call, recovers};
 use haypile_tests::args;
 use haypile_tests::harness::{Value, assert_no_panic, haypile_binary};
 use haypile_tests::nodes::cluster::tool;
@@ -333,12 +333,11 @@ fn contents(site: &Site, tables: usize) -> Result<Data, String> {
     let mut all = Data::new();
     for table in 0..tables {
         let route = Route { nodes: site.addresses.clone(), table, has_errors: true, ..Route::default() };
-        let mut connection = Connection::open(&route, 0).map_err(|error| error.to_string())?;
-        let listed = connection.call_all(&[args!["KEYS", "*"]])?.remove(0);
+        let listed = call(&route, 0, &[args!["KEYS", "*"]])?.remove(0);
         let keys = Vec::from_iter(
             listed.items().iter().filter_map(Value::bytes).filter(|key| !key.starts_with(b"brief")),
         );
-        let dumps = connection.call_all(&Vec::from_iter(keys.iter().map(|key| args!["DUMP", key])))?;
+        let dumps = call(&route, 0, &Vec::from_iter(keys.iter().map(|key| args!["DUMP", key])))?;
         let entry = |(key, dump): (&&[u8], Value)| {
             ((table, key.to_vec()), (dump.bytes().unwrap_or_default().to_vec(), 0))
         };
