@@ -3,12 +3,16 @@
 pub use crate::decode::Reply;
 use crate::decode::{BadLine, Decoder, LINE_MAX_BYTES};
 use crate::stream::Stream;
+use socket2::{SockRef, TcpKeepalive};
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::Duration;
 
 const TEXT_MAX_BYTES: usize = 1 << 30;
 const READ_BYTES: usize = 64 << 10;
+/// A machine that loses its power closes no connection. These probes find that out, if a timeout would take longer.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PROBES: u32 = 3;
 
 /// Why a command has failed.
 #[derive(Debug)]
@@ -87,8 +91,14 @@ impl Client {
 
     /// Sets the timeout for each read and each write. None: there is no timeout.
     pub fn set_patience(&self, wait: Option<Duration>) -> io::Result<()> {
-        self.stream.get_ref().tcp().set_write_timeout(wait)?;
-        self.stream.get_ref().tcp().set_read_timeout(wait)
+        let tcp = self.stream.get_ref().tcp();
+        if wait.is_none_or(|wait| wait > (PROBES + 1) * PROBE_EVERY) {
+            let probes =
+                TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY).with_retries(PROBES);
+            SockRef::from(tcp).set_tcp_keepalive(&probes)?;
+        }
+        tcp.set_write_timeout(wait)?;
+        tcp.set_read_timeout(wait)
     }
 
     /// Sends a command, and waits for its reply.
@@ -141,6 +151,17 @@ impl Client {
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn a_long_wait_asks_whether_the_other_machine_is_still_there() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        for (seconds, is_probed) in [(Some(5), false), (Some(600), true), (None, true)] {
+            let ours = TcpStream::connect(listener.local_addr().expect("it is bound")).expect("it listens");
+            let client = Client::new(Stream::plain(ours));
+            client.set_patience(seconds.map(Duration::from_secs)).expect("it is open");
+            assert_eq!(SockRef::from(client.stream.get_ref().tcp()).keepalive().ok(), Some(is_probed));
+        }
+    }
 
     #[test]
     fn replies_are_read_one_by_one() {
