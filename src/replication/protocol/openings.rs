@@ -81,6 +81,19 @@ impl Openings {
         std::iter::successors(Some(later), |at| self.before_opening(slot, *at)).any(|at| at.is_same(earlier))
     }
 
+    /// Internal: the opening records that follow `earlier` on the way to `later`, up to the first other record.
+    #[doc(hidden)]
+    pub fn following(&self, slot: SlotName, earlier: Position, later: Position) -> Vec<Position> {
+        let (mut ends, mut found) = (vec![later], Vec::new());
+        self.extend(slot, &mut ends);
+        for [end, next] in ends.array_windows() {
+            if end == found.last().unwrap_or(&earlier) {
+                found.push(Position { index: end.index + 1, term: next.term });
+            }
+        }
+        found
+    }
+
     /// Adds the ends of the terms before those that a log has shown.
     pub(super) fn extend(&self, slot: SlotName, ends: &mut Vec<Position>) {
         while let Some(previous) = ends.first().and_then(|first| self.before_term(slot, first.term)) {
@@ -122,6 +135,15 @@ pub(super) mod tests {
         assert!(!is_same(at(1, 40), at(4, 43)), "it lacks a write of term 4");
         assert!(!is_same(at(1, 41), at(4, 42)), "it has a write that term 3 does not follow");
         assert!(!is_same(at(1, 40), at(5, 41)), "nothing is known of term 5");
+    }
+
+    #[test]
+    fn the_openings_after_a_position_are_those_of_the_later_history() {
+        let following = |earlier, later| openings().following(SLOT, earlier, later);
+        assert_eq!(following(at(1, 40), at(4, 90)), [at(3, 41), at(4, 42)]);
+        assert_eq!(following(at(1, 40), at(2, 50)), [at(2, 41)]);
+        assert_eq!(following(at(1, 39), at(4, 90)), [], "a write of term 1 comes first");
+        assert_eq!(following(at(2, 41), at(4, 90)), [], "term 2 is no part of that history");
     }
 
     #[test]

@@ -1,14 +1,16 @@
 //! Reads from all logs of this node the records that a standby lacks.
 
-use super::super::items::Item;
+use super::super::items::{self, Item};
 use super::super::read::{put_by_slot, read_log};
 use super::super::streams::Output;
 use crate::common::cores::Cores;
 use haypile_base::limits::standby::STANDBYS_MAX;
 use haypile_base::slot::ShardId;
 use haypile_base::util::locked;
+use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_replication::protocol::position::{Position, SlotName};
 use haypile_storage::binlog::{Lsn, Reader, Record, Touch};
+use haypile_storage::store::effects::{Origin, encode};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,7 +21,7 @@ pub struct Readers(Arc<Mutex<BTreeMap<String, Vec<Option<Reader>>>>>);
 
 impl Readers {
     /// Returns the work for a thread. `has` are the slots that the standby wants, with its positions.
-    pub fn logs(
+    pub async fn logs(
         &self,
         cores: &Cores,
         standby: String,
@@ -35,7 +37,9 @@ impl Readers {
             (cores.node.logs[at].path(), from, Lsn(*upto).min(cores.published_upto(shard)))
         };
         let (ranges, all): (Vec<_>, _) = (cores.shards().zip(upto).map(range).collect(), self.0.clone());
+        let openings = lacking_openings(cores, &has).await;
         Ok(move |out: &mut Output| {
+            out.items.extend(openings);
             let mut readers = locked(&all).remove(&standby).unwrap_or_default();
             readers.resize_with(ranges.len(), || None);
             for ((dir, from, upto), reader) in ranges.iter().zip(&mut readers) {
@@ -49,6 +53,27 @@ impl Readers {
             Ok(())
         })
     }
+}
+
+/// A slot that is seldom written may lack only records that begin terms. These are known even if they have left the log.
+async fn lacking_openings(cores: &Cores, has: &FxHashMap<SlotName, Position>) -> Vec<u8> {
+    let (positions, openings, mut out) = (cores.positions().await, cores.openings.get(), Vec::new());
+    for SlotPosition { table, slot, index, term } in positions {
+        let slot = (table, slot);
+        let Some(&there) = has.get(&slot) else { continue };
+        let lacking = openings.following(slot, there, Position { index, term });
+        if lacking.is_empty() {
+            continue;
+        }
+        Item::Copied(slot, there).put(&mut out);
+        for at in lacking {
+            let body = encode(Origin::SERVER, &[]).into();
+            Item::Record(items::Record { slot, at, time_ms: 0, cut_ms: 0, body }).put(&mut out);
+        }
+        // The log may have another history, so its next record must not count as following these.
+        Item::Copied(slot, Position::default()).put(&mut out);
+    }
+    out
 }
 
 /// Of the last record that the standby has it gives only the position, which shows what the next one continues.

@@ -78,7 +78,7 @@ impl Standbys {
             StandbyRequest::Transactions => response = Response::Transactions(self.transactions().await),
             StandbyRequest::ReadLogs { standby, after, upto } => {
                 let has = slots_with_keys(payload)?.into_iter().map(|(slot, (at, _))| (slot, at)).collect();
-                return self.begin(self.readers.logs(cores, standby, (&after, &upto), has)?).await;
+                return self.begin(self.readers.logs(cores, standby, (&after, &upto), has).await?).await;
             }
             StandbyRequest::ReadSlots(slots) => {
                 let read = read::slots(cores, slots).await?;
