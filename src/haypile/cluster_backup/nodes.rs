@@ -10,7 +10,6 @@ use haypile_cluster::entries::{from_json, to_json};
 use haypile_control::cluster_backup::items::{Item, Items};
 use haypile_control::cluster_backup::messages::{Request, Response};
 use haypile_replication::protocol::position::{Position, SlotName};
-use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -19,8 +18,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// A machine that loses its power closes no connection, and some answers are awaited for minutes.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// Says how to log in at the node with a host and a port. On a node, that can change at any time.
 pub type Login = Arc<dyn Fn(&str, u16) -> Result<Server, String> + Send + Sync>;
@@ -48,6 +45,10 @@ pub struct Node {
     client: Option<Client>,
 }
 
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
+}
+
 impl Node {
     /// With an `id`, it checks that the node has it.
     pub fn connect(
@@ -57,12 +58,8 @@ impl Node {
         patience: Duration,
     ) -> Result<Node, String> {
         let Peer { host, port } = Peer::parse(address).ok_or_else(|| format!("{address:?} is no address"))?;
-        let stream =
-            login(&host, port)?.connect_within(patience).map_err(|why| format!("{address}: {why}"))?;
-        let probes = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY).with_retries(3);
-        SockRef::from(stream.tcp()).set_tcp_keepalive(&probes).map_err(|why| format!("{address}: {why}"))?;
-        let mut node = Node { address: address.into(), client: Some(Client::new(stream)) };
-        node.set_patience(patience)?;
+        let client = login(&host, port)?.client(patience).map_err(|why| format!("{address}: {why}"))?;
+        let mut node = Node { address: address.into(), client: Some(client) };
         id.map(|id| node.ask(&Request::Is(id.into()), &[])).transpose()?;
         Ok(node)
     }
@@ -81,9 +78,9 @@ impl Node {
 
     fn with_client<T>(&mut self, work: impl FnOnce(&mut Client) -> io::Result<T>) -> Result<T, String> {
         let mut client = self.client.take().ok_or_else(|| self.failed("the connection has failed"))?;
-        let done = work(&mut client).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => self.failed("it does not answer"),
-            _ => self.failed(error),
+        let done = work(&mut client).map_err(|error| match is_timeout(&error) {
+            true => self.failed("it does not answer"),
+            false => self.failed(error),
         })?;
         self.client = Some(client);
         Ok(done)
@@ -103,7 +100,18 @@ impl Node {
     }
 
     pub fn receive(&mut self) -> Result<(Response, Bytes), String> {
-        match self.with_client(|client| client.ask_all(&[], 1))?.pop() {
+        self.receive_while(|| false)
+    }
+
+    /// After each timeout, it goes on waiting if `waits` says so.
+    pub fn receive_while(&mut self, mut waits: impl FnMut() -> bool) -> Result<(Response, Bytes), String> {
+        let read = |client: &mut Client| loop {
+            match client.ask_all(&[], 1) {
+                Err(error) if is_timeout(&error) && waits() => {}
+                read => return read,
+            }
+        };
+        match self.with_client(read)?.pop() {
             Some(Reply::Array(both)) => match <[Reply; 2]>::try_from(both) {
                 Ok([Reply::Text(response), Reply::Text(payload)]) => {
                     Ok((from_json(&self.address, &response)?, payload.into()))

@@ -7,7 +7,7 @@ use crate::cluster_backup::cut::Cut;
 use crate::cluster_backup::nodes::in_parallel;
 use bytes::Bytes;
 use haypile_base::limits::cluster_backup::CHUNK_BYTES;
-use haypile_base::limits::standby::DIFFERING_MAX_BYTES;
+use haypile_base::limits::standby::{ANSWER_WAIT, DIFFERING_MAX_BYTES};
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_control::cluster_backup::items::{EntryKey, Item, put_entry};
 use haypile_control::cluster_backup::messages::{Request, StandbyRequest};
@@ -83,11 +83,10 @@ impl<'s> Load<'_, 's> {
     fn ask(&mut self, request: fn(u64) -> Request) -> Result<(), String> {
         let items = std::mem::take(&mut self.items);
         self.sent_bytes += items.len();
-        self.nodes.site.with((self.node, LOAD_WAIT), |node| {
-            let id = self.id.map_or_else(|| node.open(&Request::BeginLoad { index: self.index }), Ok)?;
-            self.id = Some(id);
-            node.ask(&request(id), &items).map(drop)
-        })
+        let (site, begin) = (&self.nodes.site, Request::BeginLoad { index: self.index });
+        let id = self.id.map_or_else(|| site.with((self.node, ANSWER_WAIT), |node| node.open(&begin)), Ok)?;
+        self.id = Some(id);
+        site.ask_patiently((self.node, LOAD_WAIT), &request(id), &items).map(drop)
     }
 
     fn put(&mut self, (element, key): &EntryKey, value: &[u8]) -> Result<(), String> {

@@ -74,8 +74,7 @@ fn save(
         return Ok(dropped);
     }
     let request = Request::Standby(StandbyRequest::SaveDropped { source: standby.addresses.join(",") });
-    let (answer, mut last) =
-        (nodes.site.with((node, IDLE_MAX), |node| node.ask(&request, &payload))?.1, None);
+    let (answer, mut last) = (nodes.site.ask_patiently((node, IDLE_MAX), &request, &payload)?.1, None);
     for item in Items(answer) {
         match (item?, last) {
             (Item::Slot(slot, _), _) => {

@@ -82,6 +82,22 @@ impl Site {
         self.with((id, ANSWER_WAIT), |node| node.ask(&Request::Standby(request), payload))
     }
 
+    /// For an answer that may take up to `longest`. A second connection finds out whether the node is still there.
+    pub fn ask_patiently(
+        &self,
+        (id, longest): (&str, Duration),
+        request: &Request,
+        payload: &[u8],
+    ) -> Result<(Response, Bytes), String> {
+        let (began, ping) = (Instant::now(), Request::Is(id.into()));
+        self.with((id, ANSWER_WAIT), |second| {
+            self.with((id, ANSWER_WAIT), |node| {
+                node.send(request, payload)?;
+                node.receive_while(|| began.elapsed() < longest && second.ask(&ping, &[]).is_ok())
+            })
+        })
+    }
+
     /// Begins a read.
     pub fn read<'s>(
         &'s self,
