@@ -174,8 +174,8 @@ mod slots;
 pub mod thread;
 
 pub use cluster::recall_shared_state;
-#[doc(hidden)]
-pub use cluster::state_file::other_members;
 pub use cluster::state_file::slots_without_other_copy;
+#[doc(hidden)]
+pub use cluster::state_file::{has_standbys, other_members};
 #[doc(hidden)]
 pub use slots::copied::forget_copies;

@@ -233,6 +233,7 @@ impl Cluster {
         copies::count(&cluster);
         cluster.name_tables();
         cluster.note_standby();
+        saved::keep_logs_at_start(&cluster);
         cluster.renew();
         let decides = moves.cluster.set(cluster.clone());
         assert!(decides.is_ok(), "a node is in one cluster");

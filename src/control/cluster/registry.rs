@@ -187,7 +187,7 @@ impl Poller {
             *cluster.sizes.borrow_mut() = known.sizes;
             *cluster.places.borrow_mut() = known.nodes;
         });
-        let known = known.and(saved::keep_logs_for_standbys(&cluster, &found));
+        let known = known.and(saved::keep_logs_for_standbys(&cluster, &found).await);
         let known = known.and(shared::follow(&cluster, &found).await);
         if let Some(map) = map {
             cluster.learn(map).await?;

@@ -75,12 +75,31 @@ pub async fn await_map(cluster: &Cluster, epoch: u32) -> Result<(), String> {
     Ok(())
 }
 
+/// Takes over the hold that the shards have begun with (`state_file::has_standbys`), so that it can be lifted.
+pub(super) fn keep_logs_at_start(cluster: &Cluster) {
+    if cluster.stored.borrow().has_standbys {
+        keep_logs_from(cluster, [None]);
+    }
+}
+
 /// Retains the logs as far back as the cluster's standbys need them.
-pub(super) fn keep_logs_for_standbys(
+pub(super) async fn keep_logs_for_standbys(
     cluster: &Cluster,
     found: &BTreeMap<String, Found>,
 ) -> Result<(), String> {
-    let own = standby::reports(found)?.into_iter().filter_map(|mut report| report.logs.remove(&cluster.id));
-    cluster.moves.changes.replicas.for_backups.borrow_mut().keep_for_standbys(own.collect());
-    Ok(())
+    let reports = standby::reports(found)?;
+    let has_standbys = !reports.is_empty();
+    keep_logs_from(cluster, reports.into_iter().map(|mut report| report.logs.remove(&cluster.id)));
+    let had_standbys = std::mem::replace(&mut cluster.stored.borrow_mut().has_standbys, has_standbys);
+    if had_standbys == has_standbys { Ok(()) } else { cluster.persist().await }
+}
+
+/// `from` has the LSNs of each standby, by shard. A standby whose last cut lacked this node may need any of its records.
+fn keep_logs_from(cluster: &Cluster, from: impl IntoIterator<Item = Option<Vec<u64>>>) {
+    let (replicas, all) = (&cluster.moves.changes.replicas, || vec![0; cluster.cores.shards().count()]);
+    replicas
+        .for_backups
+        .borrow_mut()
+        .keep_for_standbys(from.into_iter().map(|from| from.unwrap_or_else(all)).collect());
+    replicas.retain_logs();
 }

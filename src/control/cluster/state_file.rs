@@ -43,6 +43,9 @@ pub struct ClusterFile {
     /// All members have a version that takes part in distributed transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distributes: bool,
+    /// A standby needed the logs when the registry was last read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_standbys: bool,
 }
 
 impl Default for ClusterFile {
@@ -60,6 +63,7 @@ impl Default for ClusterFile {
             placed_by_hand: SlotSet::new(),
             client_ports: BTreeMap::new(),
             distributes: false,
+            has_standbys: false,
         }
     }
 }
@@ -84,6 +88,12 @@ pub fn binds(data_dir: &Path, promise: &VoteRequest) -> bool {
     let is_void = |map: Map| map.epoch() > promise.epoch;
     read(&path(data_dir))
         .map_or(true, |stored| stored.promises.contains(promise) || stored.map.is_some_and(is_void))
+}
+
+/// Internal: whether the node must keep its logs from the start, until the registry says how much of them standbys need.
+#[doc(hidden)]
+pub fn has_standbys(data_dir: &Path) -> Result<bool, String> {
+    read(&path(data_dir)).map(|stored| stored.has_standbys)
 }
 
 /// The slots of which, by its last map, only the node with this id has a copy. None if it has no map.

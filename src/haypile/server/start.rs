@@ -30,9 +30,9 @@ use haypile_commands::pubsub::audience::Audience;
 use haypile_control::codis::sent;
 use haypile_control::common::node::NodeInfo;
 use haypile_control::primary::{lost_slots, replica_list};
-use haypile_control::recall_shared_state;
 use haypile_control::replica::{incomplete, saved_offset};
 use haypile_control::thread::Replicator;
+use haypile_control::{has_standbys, recall_shared_state};
 use haypile_engine::routing::files;
 use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::context::CoreSettings;
@@ -58,6 +58,7 @@ use haypile_io::runtime::sleeper::Sleeper;
 use haypile_replication::archive::location::{Location, is_remote};
 use haypile_replication::archive::ship::{ArchiveRequests, Shipper, Shipping};
 use haypile_replication::protocol::status::{PrimaryLinkStatus, SharedStatus};
+use haypile_storage::binlog::Lsn;
 use haypile_storage::checkpoint::manifest::NodeIdentity;
 use haypile_storage::store::SharedMemory;
 use std::cell::RefCell;
@@ -81,6 +82,8 @@ struct CorePlan {
     ring: RingLimits,
     listeners: Listeners<OwnedFd>,
     shards: Vec<ShardPlan>,
+    /// How much of each log is kept for standbys at first, if there are any.
+    standby_log_bytes: Option<u64>,
     stable_lsns: Arc<StableLsns>,
     shared: Arc<Shared>,
     /// The core reports when it has replayed its shards, and then waits for its wiring.
@@ -364,6 +367,7 @@ fn start_cores(
     }
     let identity = &common.data.identity;
     let addresses = core_addresses(&common.config, &identity.id, common.cores);
+    let standby_log_bytes = standby_log_bytes(common)?;
     let failed: Arc<Mutex<Option<Fault>>> = Arc::default();
     let (ready, all_ready) = channel();
     let (mut threads, mut wirings) = (Vec::new(), Vec::new());
@@ -387,6 +391,7 @@ fn start_cores(
             ring: common.rings.limits,
             listeners,
             shards,
+            standby_log_bytes,
             stable_lsns: common.stable_lsns.clone(),
             shared: common.shared.clone(),
             ready: ready.clone(),
@@ -405,6 +410,12 @@ fn start_cores(
         threads.push(thread.map_err(|error| Fault::new("starting a core", error))?);
     }
     Ok(StartedCores { threads, ready: all_ready, wirings })
+}
+
+fn standby_log_bytes(Common { cluster, config, data, .. }: &Common) -> Result<Option<u64>, Fault> {
+    let is_source = cluster.is_some()
+        && has_standbys(&data.path).map_err(|why| Fault::new("reading cluster.json", why))?;
+    Ok(is_source.then(|| config.archive_backlog_bytes / u64::from(data.identity.shards)))
 }
 
 /// Starts the replication thread. Returns its doorbell and its handle.
@@ -612,7 +623,10 @@ fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
     };
     let fsync = plan.config.appendfsync;
     let replay = |shard| recovery::replay(shard, &plan.budget, fsync, plan.stable_lsns.clone(), &mut clock);
-    let shards = plan.shards.into_iter().map(replay).collect::<Result<Vec<_>, Fault>>()?;
+    let mut shards = plan.shards.into_iter().map(replay).collect::<Result<Vec<_>, Fault>>()?;
+    if let Some(bytes) = plan.standby_log_bytes {
+        shards.iter_mut().for_each(|(shard, _)| shard.log.hold_for_readers(Some(Lsn::ZERO), bytes));
+    }
     let databases = shards.iter().map(|(shard, _)| {
         databases::needed(&shard.data, &plan.place.map, plan.config.databases, clock.now_ms())
             .map_err(|error| Fault::new(format!("looking for keys in shard {}", shard.id.0), error))

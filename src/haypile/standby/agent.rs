@@ -172,6 +172,8 @@ impl<'a> Agent<'a> {
 
     /// Completes the last decided round, and keeps clients from the tables that cannot get there.
     fn recover(&mut self) -> Result<(), String> {
+        // If the source was the standby before, its report has kept the logs from which the last writes here were saved.
+        self.store.forget_standbys(Some(&self.standby.source))?;
         let unfit = self.drop_unfit()?;
         // What is staged changes what the slots hold.
         if self.own.slots.values().any(|slot| slot.head.is_some_and(|head| head.staged.is_some())) {
@@ -220,6 +222,7 @@ impl<'a> Agent<'a> {
             self.own.take_map(map)?;
             if self.standby.data != Data::OfSource {
                 self.rejoin()?;
+                self.recover()?;
             }
             // A source that is away needs no new term here.
             let answer = match self.cut() {
@@ -434,6 +437,7 @@ impl<'a> Agent<'a> {
                 ));
             }
             tracing::warn!(
+                which = %set::shown_all(lacking),
                 slots = set::count(lacking),
                 "the logs of the source do not continue some slots, so they are copied"
             );

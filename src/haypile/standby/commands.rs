@@ -155,7 +155,6 @@ pub fn follow(options: &Follow) -> Result<ExitCode, String> {
         Ok(Some(Standby { copying: now.copying.clone(), data, ..standby.clone() }))
     })?;
     target.resume(&standby)?;
-    target.store.forget_standbys(Some(&standby.source))?;
     for why in Site::new(target.login.clone(), target.known.addresses.clone()).await_map(&map) {
         eprintln!("haypile: a node may take writes for a while: {why}");
     }

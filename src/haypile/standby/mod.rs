@@ -14,7 +14,8 @@
 //!    the round can be completed without the source.
 //! 4. **Apply.** It latches the keys on all nodes, logs the records, and releases the latches (`apply`).
 //!
-//! A slot that the logs do not continue, or that is damaged, is copied, and its table is not served until it has reached a cut (`copy`).
+//! A slot that the logs do not continue, or that is damaged, is copied. Its table is not served until it has reached a cut
+//! (`copy`).
 //!
 //! A **promotion** applies the last decided round, lets all slots skip to a higher index, and stores the positions of both
 //! clusters, the *fork* (`promote`, `fork`). In a **switchover** the source first becomes a standby itself, and the

@@ -105,7 +105,7 @@ impl Source<'_> {
         for why in self.site()?.await_map(&map) {
             tracing::debug!(why, "a node may still take writes");
         }
-        self.store.forget_standbys(Some(&next.source)).map(drop)
+        Ok(())
     }
 
     fn cut(&mut self, standby: &str, mut report: Report, known: u64) -> Result<CutAnswer, String> {
