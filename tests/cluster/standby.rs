@@ -5,8 +5,10 @@
 //! writes of an old source that vanish unsaved; two clusters that take writes.
 
 mod damage;
+mod logs;
 mod money;
 mod sites;
+mod tls;
 
 use haypile_tests::args;
 use haypile_tests::filling::{fill, noise};
