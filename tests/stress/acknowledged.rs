@@ -44,10 +44,15 @@ fn first_lossy_event(case: &Case) -> usize {
         Setup::Replicas => 0,
         _ => return 0,
     };
-    let cuts_power = |event: &&Event| event.to_string().contains("power-cut");
+    let site_without_power = |event: &Event| {
+        let line = event.to_string();
+        let machine: usize = line.split(' ').nth(2).filter(|_| line.contains("power-cut"))?.parse().ok()?;
+        Some(case.site_of(machine - 1))
+    };
     let mut first = 0;
     for events in case.events.split_inclusive(|event| matches!(event, Event::Fault(Fault::Compare))) {
-        if events.iter().filter(cuts_power).count() > power_cuts_max {
+        let power_cuts = |site| events.iter().filter(|event| site_without_power(event) == Some(site)).count();
+        if power_cuts(0).max(power_cuts(1)) > power_cuts_max {
             return first;
         }
         first += events.len();

@@ -55,7 +55,16 @@ pub fn check_keys(route: &Route) {
 
 /// Whether a line of `src/control/primary/audit.rs` says that slots of the quiet table are copied.
 pub fn is_copied(line: &str) -> bool {
-    let words = line.split_once(" copied: ").map_or("", |(_, slots)| slots);
+    names_table(line, " copied: ")
+}
+
+/// The same for the line with which a standby gives up following them.
+pub fn is_copied_by_standby(line: &str) -> bool {
+    names_table(line, "so they are copied which=")
+}
+
+fn names_table(line: &str, before_slots: &str) -> bool {
+    let words = line.split_once(before_slots).map_or("", |(_, slots)| slots);
     words.split(' ').any(|word| word.starts_with(&format!("{TABLE}:")))
 }
 
@@ -77,6 +86,7 @@ pub fn check_copies(
 #[test]
 fn only_a_copy_of_the_quiet_table_without_a_loss_before_it_is_needless() {
     assert!(is_copied("now INFO copied: 0-3 1:2,5") && !is_copied("now INFO copied: 0-3 11:1"));
+    assert!(is_copied_by_standby("now WARN standby so they are copied which=0-3 1:2 slots=5"));
     let case: Case = "setup cluster aged\nnode 1 1\nkill 0\nwipe 1".parse().unwrap();
     assert_eq!(
         [0, 1].map(|event| check_copies(&case, Some((event, String::new())), None).is_some()),

@@ -21,6 +21,7 @@ pub struct Logs {
     pub comparisons: usize,
     /// For `age::check_copies`.
     pub copied: Option<(usize, String)>,
+    pub copied_by_standby: Option<(usize, String)>,
     /// The event during which a node has first given up the files of a shard.
     pub set_aside: Option<usize>,
     /// For `damage::check_bases`.
@@ -58,8 +59,12 @@ impl Logs {
         }
         for line in text.lines() {
             self.acknowledged.note(line, node, event);
-            if age::is_copied(line) {
+            // At a standby no table is quiet: each new term of the source is a record there.
+            if age::is_copied(line) && !self.second_site.contains(&node) {
                 self.copied.get_or_insert((event, line.into()));
+            }
+            if age::is_copied_by_standby(line) {
+                self.copied_by_standby.get_or_insert((event, line.into()));
             }
             if line.contains("a patch of the primary changes is not here") {
                 self.lacks_base.get_or_insert((event, line.into()));

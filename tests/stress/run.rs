@@ -123,7 +123,13 @@ fn run_here(case: &Case, world: &mut dyn World) -> Report {
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
     }));
     report.failure = report.failure.or_else(|| logs.acknowledged.check(case));
-    report.failure = age::check_copies(case, logs.copied, logs.set_aside).or(report.failure);
+    let change_of_roles =
+        |event: &Event| matches!(event, Event::Fault(Fault::Promote | Fault::Switchover(_)));
+    let at_first_source =
+        logs.copied.filter(|(event, _)| !case.events.iter().take(event + 1).any(change_of_roles));
+    for copied in [at_first_source, logs.copied_by_standby] {
+        report.failure = age::check_copies(case, copied, logs.set_aside).or(report.failure);
+    }
     report.failure = crate::damage::check_bases(case, logs.lacks_base).or(report.failure);
     for node in world.nodes().iter().filter(|_| report.failure.is_some()) {
         report.logs += &format!("--- the node at port {}:\n{}", node.port(), node.log_tail_of(LOG_BYTES));

@@ -39,7 +39,8 @@ pub fn case_of(seed: u64, catalog: &Catalog) -> Case {
     let small = |node: Node| Node { shards: node.shards.min(2), cores: 1, ..node };
     let nodes = (0..count).map(|_| small(catalog.node(&[0.0, 0.0, 0.1, 0.3], rng))).collect();
     let mut settings = plan::some_of(SETTINGS, rng);
-    settings.extend(["standby", "transactions"].map(str::to_owned));
+    // Each thread that waits makes every system call of a simulation slower.
+    settings.extend(["standby", "transactions", "--cold-threads=4"].map(str::to_owned));
     let mut case =
         Case { schedule: Some(seed), setup: Setup::Cluster, settings, nodes, clients: 2, ..Case::default() };
     for _ in 0..if rng.random_bool(0.2) { 2 } else { 1 } {
