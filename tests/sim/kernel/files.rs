@@ -113,10 +113,11 @@ impl Kernel {
     }
 
     /// Answers an `open` with a file of these bytes.
-    fn give(&self, caller: &Caller, bytes: &[u8]) -> io::Result<Outcome> {
+    fn give(&mut self, caller: &Caller, bytes: &[u8]) -> io::Result<Outcome> {
         let file = sys::file_in_memory()?;
         file.write_all_at(bytes, 0)?;
-        self.listener.give(&caller.call, &file).map(Outcome::Return)
+        let call = self.unpark(caller.call.thread);
+        self.listener.give(&call, &file).map(Outcome::Return)
     }
 
     fn open_file(

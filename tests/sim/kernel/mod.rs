@@ -10,6 +10,7 @@ mod logs;
 mod machine;
 mod network;
 mod orders;
+mod parking;
 mod processes;
 mod scheduler;
 mod sockets;

@@ -1,14 +1,11 @@
 //! Threads and processes begin and end. The real kernel makes them; here it is made sure that only one thread runs.
 
 use super::machine::Machine;
-use super::state::{Caller, Kernel, Outcome, Process, Thread, Wait, error};
+use super::state::{Caller, Kernel, Outcome, Process, RESTART, Thread, Wait, error};
 use super::sys::{Call, Handle};
 use super::vdso;
 use libc::*;
 use std::fs;
-
-/// The error with which Linux has a call made again after a signal.
-const RESTART: i64 = 512;
 
 #[allow(non_upper_case_globals, reason = "libc's names")]
 impl Kernel {
@@ -125,7 +122,7 @@ impl Kernel {
 
     /// For a process that is ending.
     pub fn forget_process(&mut self, id: i32, code: u8) -> Result<(), String> {
-        while !self.process(id).handle.has_ended(1_000) {}
+        while !self.has_ended(id, 1) {}
         let threads: Vec<i32> =
             self.threads.iter().filter(|(_, thread)| thread.process == id).map(|(id, _)| *id).collect();
         for thread in threads {

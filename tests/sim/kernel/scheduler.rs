@@ -1,6 +1,7 @@
 //! Chooses the thread that runs, and moves the time. All other threads stand in a call that is not answered yet.
 
 use super::machine::Starving;
+use super::parking::{LOOK_EVERY, Place};
 use super::state::{Caller, Kernel, MICROSECOND, MILLISECOND, Outcome, SECOND, Thread, Timer, Wait};
 use super::sys::{Call, Memory};
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ const COMPUTING_MAX: Duration = Duration::from_secs(60);
 impl Kernel {
     /// Returns the exit code of the first process.
     pub fn run(&mut self) -> Result<u8, String> {
-        let began = Instant::now();
+        let (began, mut steps) = (Instant::now(), 0);
         let seconds = std::env::var("SIM_SECONDS").ok().and_then(|text| text.parse::<u64>().ok());
         self.await_calls(self.first_process, 1, |_, call| Thread::new(call.thread, call, 0))?;
         loop {
@@ -43,6 +44,10 @@ impl Kernel {
             let at = if switches { self.rng.usize(..self.runnable.len()) } else { self.runnable.len() - 1 };
             let thread = self.runnable.remove(at);
             self.step(thread)?;
+            steps += 1;
+            if steps % LOOK_EVERY == 0 {
+                self.park_idle_threads()?;
+            }
         }
     }
 
@@ -81,7 +86,9 @@ impl Kernel {
 
     pub fn answer(&mut self, call: &Call, result: Option<i64>) -> Result<(), String> {
         self.trace.add_call(self.now, call, result);
-        self.listener.answer(call, result).map_err(|error| format!("answering {call:?}: {error}"))
+        let call = self.unpark(call.thread);
+        self.thread(call.thread).place = Place::Running;
+        self.listener.answer(&call, result).map_err(|error| format!("answering {call:?}: {error}"))
     }
 
     pub fn await_known(&mut self, process: i32, count: usize) -> Result<(), String> {
@@ -99,7 +106,7 @@ impl Kernel {
         while calls.len() < count {
             match self.listener.receive() {
                 Some(call) => calls.push(call),
-                None if self.process(process).handle.has_ended(0) => {
+                None if self.has_ended(process, 0) => {
                     return self.forget_process(process, 124);
                 }
                 None if since.get_or_insert_with(Instant::now).elapsed() > COMPUTING_MAX => {
@@ -119,7 +126,7 @@ impl Kernel {
             let stall = if stalls { self.between(10 * MICROSECOND, 100 * MILLISECOND) } else { 0 };
             let began = self.now + stall;
             let thread = self.thread(call.thread);
-            (thread.call, thread.began, thread.phase) = (call, began, 0);
+            (thread.call, thread.began, thread.phase, thread.place) = (call, began, 0, Place::Calling);
             match stalls {
                 true => self.block(call.thread, None, Some(began)),
                 false => self.runnable.push(call.thread),

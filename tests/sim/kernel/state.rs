@@ -3,6 +3,7 @@
 use super::descriptors::{Descriptor, Object};
 use super::logs::Logs;
 use super::machine::Machine;
+use super::parking::Place;
 use super::sys::{Call, Handle, Listener, Memory};
 use super::vdso::ClockPage;
 use fastrand::Rng;
@@ -75,6 +76,9 @@ impl Process {
     }
 }
 
+/// The error with which Linux has a call made again after a signal.
+pub const RESTART: i64 = 512;
+
 pub struct Thread {
     pub process: i32,
     pub call: Call,
@@ -86,6 +90,7 @@ pub struct Thread {
     pub exit_futex: u64,
     /// Its call has waited since it was last tried.
     pub has_waited: bool,
+    pub place: Place,
     wait: Option<Wait>,
     timer: Option<(u64, u64)>,
 }
@@ -169,7 +174,17 @@ impl Trace {
 
 impl Thread {
     pub fn new(process: i32, call: Call, exit_futex: u64) -> Thread {
-        Thread { process, call, began: 0, phase: 0, exit_futex, has_waited: false, wait: None, timer: None }
+        Thread {
+            process,
+            call,
+            began: 0,
+            phase: 0,
+            exit_futex,
+            has_waited: false,
+            place: Place::Calling,
+            wait: None,
+            timer: None,
+        }
     }
 }
 

@@ -142,6 +142,31 @@ fn interrupt_regularly() -> io::Result<()> {
     }
 }
 
+/// Has a thread stop as soon as its call returns.
+pub fn interrupt(thread: i32) -> io::Result<()> {
+    trace(libc::PTRACE_SEIZE, thread).and_then(|()| trace(libc::PTRACE_INTERRUPT, thread))
+}
+
+pub fn await_stop(thread: i32) -> io::Result<()> {
+    // SAFETY: the status may be null.
+    retried(|| unsafe { libc::waitpid(thread, std::ptr::null_mut(), libc::__WALL) }).map(drop)
+}
+
+pub fn detach(thread: i32) -> io::Result<()> {
+    trace(libc::PTRACE_DETACH, thread)
+}
+
+/// Lets a stopped thread vanish if it has been killed. It may be gone already.
+pub fn reap(thread: i32) {
+    // SAFETY: the status may be null.
+    unsafe { libc::waitpid(thread, std::ptr::null_mut(), libc::__WALL | libc::WNOHANG) };
+}
+
+fn trace(request: libc::c_uint, thread: i32) -> io::Result<()> {
+    // SAFETY: these requests take no pointers.
+    checked(unsafe { libc::ptrace(request, thread, 0_usize, 0_usize) }).map(drop)
+}
+
 /// A real process.
 pub struct Handle {
     pub id: i32,
