@@ -169,6 +169,7 @@ fn so_do_scripts_and_transactions_over_nodes_that_need_a_majority() {
     each(&mut cluster.nodes[1].client(), 0..10, |list| args!["RPUSH", lists[list], "1", "2", "3", "4"]);
     disks.iter().for_each(SmallDisk::fill);
     write_until_most_are_full(&cluster);
+    write_until_no_shard_has_space(&cluster);
     let mut client = cluster.nodes[1].client();
     let pop = "local last for _, key in ipairs(KEYS) do last = redis.call('lpop', key) end return last";
     assert_eq!(client.must(&[&args!["EVAL", pop, "10"][..], &lists].concat()), Value::bulk("1"));
@@ -225,6 +226,17 @@ fn write_until_most_are_full(cluster: &Cluster) {
             && cluster.nodes.iter().filter(|node| is_full(node)).count() >= 2
     });
     // Longer than clients wait for replicas, and than a hand-over takes to begin.
+    sleep(Duration::from_secs(8));
+}
+
+/// A node counts as full when one of its shards is. Its other shard and the third node may still be a majority with space.
+fn write_until_no_shard_has_space(cluster: &Cluster) {
+    let is_taken = |key: usize| {
+        let script = "return redis.call('set', KEYS[1], ARGV[1])";
+        let set = args!["EVAL", script, "1", format!("filler{key}"), noise(key, 30_000)];
+        cluster.nodes[1].client().call(&set).is_ok_and(|reply| reply == Value::ok())
+    };
+    eventually("no shard takes writes", || (0..40).filter(|key| is_taken(*key)).count() == 0);
     sleep(Duration::from_secs(8));
 }
 
