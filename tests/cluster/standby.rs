@@ -237,6 +237,10 @@ fn after_a_break_only_the_slots_are_copied_whose_records_are_gone() {
     assert_followed(&source, &standby, &[0]);
     assert!(!logs(&standby).contains(COPIES));
 
+    // Some of those keys and fields expire, and their deletion could be a record of another slot.
+    assert_eq!(source.nodes[0].client().ask("FLUSHDB"), Value::ok());
+    fill(&mut source.nodes[0].client(), "key", 0..200, 100, &[]);
+    await_followed(&source, &standby);
     standby.nodes[0].kill9();
     let (mut client, dir) = (source.nodes[0].client(), source.nodes[0].data_dir().join("shard-000/log"));
     let mut write_much = || (0..20).for_each(|_| fill(&mut client, "key", 7..8, 200_000, &[]));
