@@ -37,7 +37,7 @@
 //!    use the type `Password` and list it in `Param::is_secret`.
 //! 5. Read the field where it is needed. CONFIG SET replaces `node.config` in the frontend, so read a `Live`
 //!    parameter from there each time. The engine keeps copies: update those in `configure` in
-//!    `src/frontend/conn/core_requests.rs`. The replication thread gets the new `Config` as
+//!    `src/frontend/conn/run/core_requests.rs`. The replication thread gets the new `Config` as
 //!    `Message::Configured`. `git grep slowlog_max_len` shows a small example.
 //! 6. Run `UPDATE_EXPECT=1 make test IN=tools ONLY=docs::`, which regenerates the list of parameters in
 //!    `docs/configuration.md`, and the same with `IN=library ONLY=chart::` for the Helm chart.

@@ -129,7 +129,7 @@
 //!    or swapped, and these changes come first in its log record.
 //! 6. Pub/sub messages travel in the reply, as keyspace events do. The client's core sends them once the
 //!    program's writes are acknowledgeable, and replies to the client when they have been delivered
-//!    (`src/frontend/conn/client/pubsub.rs`).
+//!    (`src/frontend/conn/pubsub/messages.rs`).
 //!
 //! Other commands about the connection or the server are not part of a block. They run before or after it.
 //!

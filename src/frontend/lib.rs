@@ -33,7 +33,7 @@
 //!    `on_cores` with a function that makes the reply of the responses, as SLOWLOG LEN does in
 //!    `admin/slowlog.rs`. A new kind of request needs a variant of `CoreRequest`, and perhaps of `CoreResponse`, in
 //!    `engine/scheduler/messages/requests.rs`, a row in `request/cores.rs`, and an arm in `handle_request` in
-//!    `conn/core_requests.rs`. Such a command must not have the flag `FAST`, which lets it run before the earlier
+//!    `conn/run/core_requests.rs`. Such a command must not have the flag `FAST`, which lets it run before the earlier
 //!    commands of its connection are answered.
 //! 4. If the command has arguments, add their syntax to `admin/syntax.rs`.
 //! 5. Add its name to `tests/docs/names.txt` at the top of the repository. Then run `UPDATE_EXPECT=1 make test
@@ -56,7 +56,7 @@
 //!    `shard_lines`.
 //! 3. A new counter is a field of `CoreStats` in `base/metrics.rs`; list it in `CoreStats::add` too, so that
 //!    it is summed. Code on a core increments it in `owner.context.stats`. A value that is computed on demand
-//!    is filled in by `stats_now` in `conn/core_requests.rs`.
+//!    is filled in by `stats_now` in `conn/run/core_requests.rs`.
 //! 4. Test it in `admin/info.rs`. To export it in `/metrics` too, add a row to `CORE` in
 //!    `haypile/adminport/metrics.rs`. If operators need to know of it, describe it in `docs/monitoring.md`.
 //!
@@ -71,8 +71,9 @@
 //!
 //! `Core` in `conn/core.rs` has everything that commands run on. MONITOR, pub/sub, pauses and the other
 //! features keep their state in structs of their own, which do not know `Core`. Its public fields are part
-//! of the library, so they cannot be regrouped. `Owner` in `engine/scheduler/owner.rs` has the core's shards, and
-//! is built in the same way: its parts are given shards and a `Context`, and return or send what the others need.
+//! of the library, so they cannot be regrouped; `Forwarder`, `Routing` and `Observer` borrow those that their jobs need.
+//! `Owner` in `engine/scheduler/owner.rs` has the core's shards, and is built in the same way: its parts are given
+//! shards and a `Context`, and return or send what the others need.
 //!
 //! | step | file | what happens |
 //! |---|---|---|
@@ -85,11 +86,11 @@
 //! | 7 | `commands/command/string.rs` | the handler `get` makes the reply; `commands/types/string.rs` reads the value |
 //! | 8 | `engine/shard/view.rs` | `TurnView` reads from the shard's own memory (`Hot`: a cache and the memtables), then from RocksDB's cache (`Store::row_cached`) |
 //! | 9 | `conn/client/pending.rs` | `Pending` keeps the replies in request order |
-//! | 10 | `conn/client/sending.rs` | `send_replies` sends them at the end of the turn |
+//! | 10 | `conn/serve/sending.rs` | `send_replies` sends them at the end of the turn |
 //!
 //! Most commands have one key, and arrive when nothing special is going on: no MULTI, no MONITOR, no pause,
 //! and so on. These take the plain path (`conn/run/plain.rs`), which replaces step 2 and `key_command`. It checks
-//! the conditions of the connection and the node (`Gate` in `conn/run/gate.rs`) once for up to 16 commands of a
+//! the conditions of the connection and the node (`Gate` in `conn/state/gate.rs`) once for up to 16 commands of a
 //! pipeline.
 //!
 //! The documentation of `haypile-engine` continues with SET, and with a read from disk.
@@ -104,41 +105,41 @@
 //!    is acknowledgeable.
 //! 4. `Core::answer` puts the reply into its reserved entry.
 //!
-//! A connection whose commands nearly all hop to one core is moved to that core (`conn/client/moving.rs`).
+//! A connection whose commands nearly all hop to one core is moved to that core (`conn/serve/moving.rs`).
 //!
 //! ## A command for another node
 //!
 //! With `slot_forward`, the verdict on a command's slots (`engine/routing/access.rs`) may be that another
 //! node has to run it. Most such commands have one key. Those of one client for one node are forwarded in a
-//! batch, as the client's own bytes (`conn/nodes/forward/batch.rs`). Each has its entry among the client's replies,
+//! batch, as the client's own bytes (`conn/forward/batch.rs`). Each has its entry among the client's replies,
 //! but they share one timer. Other commands, and those of a batch that have to be retried, are forwarded
 //! singly:
 //!
-//! 1. `Core::forward` in `conn/nodes/forward/routing.rs` reserves the entry for the reply and gives the command to
-//!    `Forwarding` (`conn/nodes/forward/links.rs`), which chooses a link to that node. A link is an ordinary
+//! 1. `forward` in `conn/forward/forwarder.rs` reserves the entry for the reply and gives the command to
+//!    `Forwarding` (`conn/forward/links.rs`), which chooses a link to that node. A link is an ordinary
 //!    connection, opened by the replication thread. What the core forwards in one turn leaves together on one
 //!    link. A command that may take long gets a dedicated link.
 //! 2. The other node takes the core for a client. It does not know the client's user, so the rights are
 //!    checked before forwarding. Only a script is sent together with them (HAYPILE-SCRIPT).
 //! 3. If the other node does not have the slot, it answers MOVED. The command is then sent to the node named,
 //!    or runs here if the slot has come here meanwhile. A command is retried only when everything that its
-//!    client has sent before is answered (`conn/nodes/forward/retries.rs`).
+//!    client has sent before is answered (`conn/forward/retries.rs`).
 //! 4. If the other node is in a cluster and cannot serve the slot just now, it refuses everything on this
 //!    link until a *fence* arrives. The core sends the fence ahead of its retries, so that no command
 //!    overtakes another. In a cluster or not, the other node also waits for a fence when it gains slots after
 //!    it has refused a command.
 //!
 //! In a cluster, the map says where the slots are. A command whose keys are on several nodes, or one about
-//! all keys, is sent to each node that has some of them (`conn/nodes/forward/multi_node.rs`), and
-//! `conn/nodes/forward/spread.rs` merges the replies. For a command about all keys, each node says for which slots
+//! all keys, is sent to each node that has some of them (`conn/forward/multi_node.rs`), and
+//! `conn/forward/spread.rs` merges the replies. For a command about all keys, each node says for which slots
 //! it has answered. If slots have changed their primary meanwhile, and were left out or counted twice, all
 //! nodes start again. SCAN goes from slot to slot, and each page is read by the primary of its first slot.
 //!
-//! Of a transaction only the block is forwarded (`conn/nodes/forward/blocks.rs`); the commands about the connection
+//! Of a transaction only the block is forwarded (`conn/forward/blocks.rs`); the commands about the connection
 //! run here. In a cluster, WATCH is forwarded on a link that the client keeps, and EXEC follows on that link
-//! (`conn/nodes/forward/watching.rs`). A script that names no key goes to the primary of its table, if that has only
-//! one (`table_verdict` in `conn/nodes/forward/routing.rs`). WAIT asks each primary that has run writes of the
-//! client (`conn/nodes/forward/waiting.rs`).
+//! (`conn/forward/watching.rs`). A script that names no key goes to the primary of its table, if that has only
+//! one (`table_verdict` in `conn/forward/routing.rs`). WAIT asks each primary that has run writes of the
+//! client (`conn/forward/waiting.rs`).
 //!
 //! ## A cluster client
 //!
@@ -146,7 +147,7 @@
 //!    the map, `control/cluster/client_ports.rs` makes the view (`engine/routing/cluster_view.rs`).
 //! 2. `admin/cluster/view.rs` shows each core as a master, and each main port as replicas. Until all primaries
 //!    have published their ports, a node shows what it knows by itself (`admin/cluster/members.rs`).
-//! 3. At a core's port, a command for another node is answered with MOVED (`conn/nodes/forward/judge.rs`). It is
+//! 3. At a core's port, a command for another node is answered with MOVED (`conn/forward/judge.rs`). It is
 //!    forwarded instead while that node is silent or has not learned of its role.
 //!
 //! ## A command on several shards
@@ -209,7 +210,7 @@
 //!
 //! In a cluster, SCRIPT LOAD and the other commands that change scripts, functions or users go to the
 //! replication thread, which changes them on all nodes (`admin/shared.rs`). A command that names a script
-//! which this node lacks first waits while the other nodes are asked for it (`conn/nodes/missing_scripts.rs`).
+//! which this node lacks first waits while the other nodes are asked for it (`conn/run/missing_scripts.rs`).
 //!
 //! ## A blocked client
 //!
@@ -222,7 +223,7 @@
 //! 3. A blocked command with several keys must also run before the writer's next commands on its other keys.
 //!    So all cores know the keys that such commands wait for. A write to one of them is a *barrier*: it
 //!    starts only when the earlier commands of its connection are answered, and holds back the later ones. It
-//!    is answered when the blocked clients have been served (`conn/run/awaited.rs`).
+//!    is answered when the blocked clients have been served (`conn/state/awaited.rs`).
 //!
 //! ## A message
 //!
@@ -230,10 +231,10 @@
 //! counters of the subscribers on each core (`commands/pubsub/audience.rs`). If no other core has
 //! subscribers, PUBLISH delivers at once. Otherwise the message goes to the first core at the end of the
 //! turn, and from there to all cores with subscribers (`commands/pubsub/publishing.rs`,
-//! `conn/client/pubsub.rs`). Each of these tells the publisher's core how many receivers it had.
+//! `conn/pubsub/messages.rs`). Each of these tells the publisher's core how many receivers it had.
 //!
 //! In a cluster, the client's node sends a PUBLISH to all nodes (`spread_over_nodes` in
-//! `conn/nodes/forward/multi_node.rs`). The messages of a script or transaction are sent by the node that has run
+//! `conn/forward/multi_node.rs`). The messages of a script or transaction are sent by the node that has run
 //! it, before it answers (`publish_at_nodes`).
 //!
 //! Handlers note keyspace events with `Tx::notify`. The events travel in the command's reply
@@ -242,9 +243,9 @@
 //! effects are acknowledgeable.
 //!
 //! In a cluster, each core that has subscribers reports them to every other node, on a link of its own
-//! (`conn/nodes/reports.rs`). SUBSCRIBE is answered when the nodes have confirmed. So PUBSUB, and PUBLISH in
+//! (`conn/pubsub/reports.rs`). SUBSCRIBE is answered when the nodes have confirmed. So PUBSUB, and PUBLISH in
 //! a program, count the whole cluster without asking anybody (`commands/pubsub/other_nodes.rs`). The same links
-//! bring the keyspace events that match the reported names (`conn/nodes/listeners.rs`).
+//! bring the keyspace events that match the reported names (`conn/pubsub/listeners.rs`).
 //!
 //! # Invariants
 //!
@@ -255,17 +256,17 @@
 //! - A command that takes a route of its own, such as a retry, runs after the earlier commands of its connection and
 //!   before the later ones (`conn/client/connection/checks.rs`).
 //! - A transaction waits for latches only in ascending order of nodes and shards (`request/multi_shard.rs`,
-//!   `conn/nodes/distributed/`).
-//! - A connection moves only between commands, and no byte is lost or reordered (`conn/client/moving.rs`).
+//!   `conn/distributed/`).
+//! - A connection moves only between commands, and no byte is lost or reordered (`conn/serve/moving.rs`).
 //! - Every command is timed exactly once (`record_immediate` and `record_deferred` in `conn/core.rs`).
 //! - A condition of the connection or the node that can stop a command, or needs extra work for it, is part
-//!   of the `Gate`. Otherwise the plain path would miss it (`conn/run/gate.rs`).
+//!   of the `Gate`. Otherwise the plain path would miss it (`conn/state/gate.rs`).
 //! - While a write batch is open, only the next command of the batch uses its shard. `conn/run/dispatch.rs`,
 //!   `run` in `conn/run/plain.rs` and the loop in `conn/serve.rs` end it before they do anything else.
 //! - A message for subscribers on one core does not overtake a message that is under way between cores
-//!   (`publish_here` in `conn/client/pubsub.rs`).
+//!   (`publish_here` in `conn/pubsub/messages.rs`).
 //! - While writes are held, no write begins, and every write that has begun is counted
-//!   (`conn/run/holding.rs`, `has_writes` in `conn/core.rs`). Work that may write in a
+//!   (`conn/state/holding.rs`, `has_writes` in `conn/core.rs`). Work that may write in a
 //!   later turn holds a `WriteGuard`, unless it is a command on one shard.
 //!   CLIENT PAUSE waits for these writes, so one that itself waits for the pause has the flag `PAUSABLE`.
 //! - No command begins on paused slots. A command that takes several steps is planned only after a check for
@@ -275,13 +276,13 @@
 //! - A command that waits for a ready key holds no latch, and a blocked client waits only for earlier ones.
 //!   So the client that is to be served can always run (`Waiters::obstacle` in the engine).
 //! - A client that caches a value gets its invalidation only after the replies to all commands that it has
-//!   sent before (`conn/client/tracking.rs`). The owners of the keys know of its reads before these run
+//!   sent before (`conn/pubsub/tracking.rs`). The owners of the keys know of its reads before these run
 //!   (`note_reads` in `conn/run/dispatch.rs`). A new way to run commands must call that function.
 //! - What a tracking client reads at another node is read on its own link, and that node sends the
-//!   invalidations there (`Core::pass`, `conn/nodes/forward/links/tracking.rs`). If the link is lost or refused, the
-//!   node falls silent or the map changes, all values are invalidated (`conn/nodes/forward/tracking.rs`).
+//!   invalidations there (`Forwarder::pass`, `conn/forward/links/tracking.rs`). If the link is lost or refused, the
+//!   node falls silent or the map changes, all values are invalidated (`conn/forward/tracking.rs`).
 //! - An EXEC after a forwarded WATCH is sent on the link of that WATCH, or not at all. It is never retried
-//!   (`Takes::Watched` in `conn/nodes/forward/work.rs`).
+//!   (`Takes::Watched` in `conn/forward/work.rs`).
 //! - CONFIG SET changes the one configuration that all cores share, never a core's own copy (`newest_config`
 //!   in `request/node.rs`).
 //! - Passwords are hidden wherever commands are shown (`request/redact.rs`).
@@ -289,7 +290,7 @@
 //!   script for each call (`commands/program/host.rs`), EXEC (`conn/run/exec.rs`), Codis's wrapper
 //!   (`conn/run/codis_wrapper.rs`) and the plain path (`conn/run/plain.rs`).
 //! - A connection has the rights that its user had when the core took the last change of users
-//!   (`conn/client/rights.rs`). A change is answered when all cores have taken it.
+//!   (`conn/state/rights.rs`). A change is answered when all cores have taken it.
 //!
 //! # Decided and not built
 //!

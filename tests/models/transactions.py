@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tries every order of events of one transaction over two nodes: is it atomic, and is its client told the truth?
 
-A model of src/frontend/conn/nodes/distributed. The transaction writes a key in its home slot and one in another slot,
+A model of src/frontend/conn/distributed. The transaction writes a key in its home slot and one in another slot,
 and has latched both. Messages come late or never, links break, the coordinator dies, and slots get new primaries. A new
 primary has any part of the log that includes what was copied to a majority. As in Raft, the log of an earlier primary
 can win a later election, until the new one has copied a record of its own.

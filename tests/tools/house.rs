@@ -1,6 +1,7 @@
 //! Rules for the source code that neither the compiler nor clippy checks: which crate may depend on which, how long
 //! files are, that files use each other one way, and that new items are private.
 
+mod conn;
 mod imports;
 mod source;
 
@@ -217,9 +218,13 @@ fn new_items_are_private_unless_another_crate_needs_them() {
     );
 }
 
-/// What a rule finds in these files, which are given by their paths in the crate `io`.
+/// What a rule finds in these files, which are given by their paths in a crate.
+fn found_in(layer: &str, rule: Rule, files: &[(&str, &str)]) -> Vec<String> {
+    rule(&files.iter().map(|(path, text)| Source::new(&format!("{layer}/{path}"), text)).collect::<Vec<_>>())
+}
+
 fn found(rule: Rule, files: &[(&str, &str)]) -> Vec<String> {
-    rule(&files.iter().map(|(path, text)| Source::new(&format!("io/{path}"), text)).collect::<Vec<_>>())
+    found_in("io", rule, files)
 }
 
 #[test]

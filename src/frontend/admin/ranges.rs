@@ -1,5 +1,5 @@
 //! Pika's commands about all keys of one type: ranges in byte order, and deletion by pattern. Every core
-//! searches its own keys; here their responses are merged. `conn/nodes/forward/spread.rs` merges the ranges of a
+//! searches its own keys; here their responses are merged. `conn/forward/spread.rs` merges the ranges of a
 //! cluster's nodes.
 
 use super::{request_about_all_keys, request_about_keys, spec, with_slots};

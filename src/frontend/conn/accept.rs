@@ -71,7 +71,11 @@ impl Listeners<ListenerId> {
         let is_too_many = core.shared.clients.load(Ordering::Relaxed) >= config.maxclients as usize
             || core.connections.is_full()
             || u64::try_from(ring.fd(socket)).is_ok_and(|fd| fd >= core.shared.fd_max);
-        let refusal = if is_too_many && !reserve::make_room(core, ring.fd(socket)) {
+        let Core { connections, node, shared, owner, .. } = core;
+        let (fd, stats) = (ring.fd(socket), &mut owner.context.stats);
+        let refusal = if is_too_many
+            && !(node.is_in_cluster() && reserve::make_room(connections, fd, shared.fd_max, stats))
+        {
             Some(b"-ERR max number of clients reached\r\n".as_slice())
         } else if ring.peer_addr(socket).is_ok_and(|peer| !config.serves(peer.ip(), users.must_log_in())) {
             Some(PROTECTED)
@@ -108,7 +112,7 @@ impl Listeners<ListenerId> {
         core.shared.clients.fetch_add(1, Ordering::Relaxed);
         let id = core.shared.next_client_id.fetch_add(1, Ordering::Relaxed) + 1;
         let mut session = Session {
-            fd: ring.fd(socket),
+            fd,
             shard_aware: self.own.contains(&listener) || self.own_tls.contains(&listener),
             encrypted: is_encrypted,
             ..Session::new(id, peer, local, monotonic_ms)
@@ -118,7 +122,7 @@ impl Listeners<ListenerId> {
         connection.tls = tls;
         let index = core.insert(connection);
         if is_too_many {
-            reserve::add(core, index);
+            reserve::add(&mut core.connections, index);
         }
         Ok(())
     }

@@ -1,38 +1,40 @@
 //! `Core`: everything that commands run on, without the sockets.
 //!
 //! Each feature keeps its state in a part of its own, which does not know `Core`. This file puts the parts together,
-//! and has what concerns several of them: the way of a reply to its connection, a new slot map, pauses, the tick and
-//! the statistics.
+//! and has what concerns several of them without running or answering a command. What does that is in `run/`.
 
 use super::client::connection::{ConnIndex, Connection, Connections};
 use super::client::counts;
 use super::client::memory::BufferMemory;
 use super::client::pending::{LogWait, ReplyTicket};
-use super::client::pubsub::PubSub;
-use super::client::tracking::{Delivery, Invalidations};
-use super::nodes::assigning::{Assigning, end_unconfirmed, has_lost_slots, has_new_slots};
-use super::nodes::distributed::state::Distributed;
-use super::nodes::forward::links::Forwarding;
-use super::nodes::forward::retries::Retries;
-use super::nodes::forward::spread::Spreads;
-use super::nodes::state::ClusterState;
+use super::client::timer::CommandTimer;
+use super::forward::cluster::ClusterState;
+use super::forward::forwarder::Forwarder;
+use super::forward::links::Forwarding;
+use super::forward::retries::Retries;
+use super::forward::routing::Routing;
+use super::forward::spread::Spreads;
 use super::post::Post;
-use super::run::coordination::Coordination;
-use super::run::execs::Execs;
-use super::run::gate::Gate;
-use super::run::holding::{Holder, Holding, Pause};
-use super::run::reruns::Scripts;
-use super::run::waits::Waits;
+use super::pubsub::messages::PubSub;
+use super::pubsub::tracking::{Delivery, Invalidations};
 use super::shared::Shared;
-use super::stats::command_log::{Logger, exceeds, may_be_large, note_cause};
+use super::state::assigning::{Assigning, end_unconfirmed};
+use super::state::coordination::Coordination;
+use super::state::execs::Execs;
+use super::state::gate::Gate;
+use super::state::holding::Holding;
+use super::state::reruns::Scripts;
+use super::state::waits::Waits;
+use super::stats::command_log::{Logger, exceeds};
 use super::stats::monitor::Monitor;
-use super::stats::timing::{CommandTimer, Timing, note_latency};
-use super::tasks::Tasks;
+use super::stats::observe::Observer;
+use super::stats::timing::{Timing, note_latency};
+use super::tasks::{Mailbox, Tasks};
+use super::transactions::state::Distributed;
 use crate::admin::command_table::CommandTable;
 use crate::admission;
 use crate::request::Run;
 use crate::request::node::Node;
-use crate::request::session::Hears;
 use haypile_base::keyevent::{Note, Publication};
 use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::slow::{CommandLog, LoggedArgs, Stage};
@@ -40,18 +42,16 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::parse::ParseLimits;
 use haypile_base::resp::pipeline::Pipeline;
 use haypile_base::resp::reply::Reply;
+use haypile_base::slot::CoreId;
 use haypile_base::util::fast_paths::FastPath;
 use haypile_base::{invariant, limits};
 use haypile_commands::acl::users;
 use haypile_commands::command::{Spec, flag};
 use haypile_commands::program::registry;
-use haypile_engine::routing::topology::SlotMap;
 use haypile_engine::scheduler::messages::{self, Answer, ClientId, CoreRequest, CoreResponse, Message};
 use haypile_engine::scheduler::owner::Owner;
 use haypile_engine::scheduler::tracking::Tracking;
 use haypile_engine::scheduler::window::Window;
-use haypile_storage::binlog::Lsn;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -82,8 +82,6 @@ pub struct Core {
     /// Blocking commands (BLPOP and the like), by connection id.
     pub waits: Waits,
     pub timing: Timing,
-    /// The connections that came beyond `maxclients`, oldest first. Some may have left the reserve.
-    pub(super) reserve: VecDeque<u64>,
     /// False only in tests that compare results with and without the plain path.
     pub(super) has_plain_path: bool,
 }
@@ -130,55 +128,63 @@ impl Core {
             invalidations: Invalidations::default(),
             waits: Waits::default(),
             timing: Timing::new(&node.config),
-            reserve: VecDeque::new(),
             has_plain_path: FastPath::PlainCommands.is_on(),
             node,
         }
     }
 
-    /// Adds a connection and gives it a new id.
-    pub fn insert(&mut self, connection: Connection) -> ConnIndex {
-        self.owner.context.stats.connections_now += 1;
-        let link = connection.session.link;
-        let index = self.connections.insert(connection);
-        if let Some(link) = link
-            && !self.any_link_connected(link, self.connections[index].id)
-        {
-            self.connections.close_now(index);
-        }
-        index
+    #[inline]
+    pub(crate) fn routing(&self, index: ConnIndex) -> Routing<'_> {
+        let Core { connections, node, owner, assigning, .. } = self;
+        Routing { session: &connections[index].session, node, context: &owner.context, assigning }
     }
 
-    /// Removes a closed connection from the state of all features.
-    pub fn forget(&mut self, connection: &Connection) {
-        self.owner.context.stats.connections_now -= 1;
-        self.shared.clients.fetch_sub(1, Ordering::Relaxed);
-        self.stop_hearing(connection.id, connection.session.hears(), Hears::default());
-        if let Some(link) = connection.session.link {
-            self.any_link_lost(link, "it has closed the connection");
+    #[inline]
+    pub(crate) fn forwarder(&mut self) -> Forwarder<'_> {
+        Forwarder {
+            forwarding: &mut self.forwarding,
+            retries: &mut self.retries,
+            spreads: &mut self.spreads,
+            cluster: &mut self.cluster,
+            connections: &mut self.connections,
+            post: &mut self.post,
+            timing: &mut self.timing,
+            scripts: &mut self.scripts,
+            context: &mut self.owner.context,
+            node: &self.node,
+            assigning: &self.assigning,
+            holding: &self.holding,
+            execs: &self.execs,
         }
-        self.pubsub.listeners.forget(connection.id);
-        self.distributed.sessions.forget(connection.id);
-        self.forget_forwarded(connection);
-        self.end_wait(connection.id, None);
-        self.holding.forget(connection.id);
-        self.scripts.forget(connection.id);
-        if connection.pending.awaited() > 0 {
-            let client = ClientId { core: self.node.core, conn: connection.id };
-            self.post.send_all(|| Message::Disconnected(client));
+    }
+
+    #[inline]
+    pub(super) fn observer(&mut self) -> Observer<'_> {
+        let Core { monitor, timing, owner, post, connections, commands, node, .. } = self;
+        Observer { monitor, timing, context: &mut owner.context, post, connections, commands, node }
+    }
+
+    /// Sends a request to one thread, or with None to every core. The returned mailbox gets the responses.
+    pub(crate) fn ask(&mut self, to: Option<CoreId>, request: CoreRequest) -> Mailbox<Vec<CoreResponse>> {
+        let (from, expected) = (self.node.core, if to.is_some() { 1 } else { usize::from(self.node.cores) });
+        let (ticket, responses) = self.coordination.open_request(&request, expected);
+        match to {
+            Some(to) => self.post.send(to, Message::Ask { from, ticket, ask: request }),
+            None => self.post.send_all(|| Message::Ask { from, ticket, ask: request.clone() }),
         }
-        if connection.pending.running_here().any(|name| self.commands.may_write(name, 0)) {
-            // The request follows the client's writes. The responses show that the writes have reached their cores, where
-            // a pause can see them.
-            let write = self.holding.begin_write();
-            self.ask_then(None, CoreRequest::LogEnds, move |_, _| drop(write));
-        }
-        if connection.pending.awaits_replicas() {
-            self.stop_awaiting_replicas(connection.session.id, None);
-        }
-        if connection.session.transaction.watches {
-            self.forget_watches_of(connection.session.id);
-        }
+        responses
+    }
+
+    /// Makes every core forget which keys a session watches.
+    pub fn forget_watches_of(&mut self, client: u64) {
+        self.ask(None, CoreRequest::StopWatchingKeys(client));
+    }
+
+    /// The error for nearly all commands while a script that may use any key is busy.
+    #[cold]
+    pub fn busy_error(&self) -> Option<&'static str> {
+        let busy = registry::all_busy(self.node.config.busy_reply_threshold_ms);
+        busy.iter().find(|script| script.keys.is_empty()).map(|script| script.busy())
     }
 
     /// Tells the shards whether long replies should wait.
@@ -212,35 +218,6 @@ impl Core {
         }
     }
 
-    /// Takes a map that the replication thread has sent. Confirmed with `Assigned`: with `drain` when no earlier
-    /// command uses slots as the map forbids it, else at once.
-    pub fn take_map(&mut self, ticket: u64, map: SlotMap, drain: bool) {
-        let before = std::mem::replace(&mut self.node.map, map.clone());
-        self.owner.take_map(map);
-        self.distributed.sessions.note_map(&before, &self.node.map);
-        if before.placement() != self.node.map.placement() {
-            self.announce_moved(&before);
-        }
-        if self.consensus_level() > 0 && has_lost_slots(&before, &self.node.map) {
-            end_unconfirmed(&mut self.connections, &self.commands, &self.execs, &self.node);
-        }
-        match drain {
-            true => self.assigning.begin(ticket, &self.node.map, self.coordination.next_number()),
-            false => self.assigning.confirm(ticket, &self.node, &mut self.post),
-        }
-        if self.node.map.assigned().is_some() {
-            self.connections.await_forwarded();
-        }
-        self.connections.await_fences(|| has_new_slots(&before, &self.node.map));
-        // From now on, keys may change on cores that do not know which clients cache them.
-        if self.owner.tracking.is_on() {
-            self.post.send(self.node.core, Message::Tracking(messages::Tracking::AllChanged));
-        }
-        self.connections.retry_blocked();
-        self.recheck_waits();
-        self.recheck_primaries(&before);
-    }
-
     /// Advances the pending change of the map; called every turn after the messages.
     pub fn advance_assigning(&mut self) {
         let Core { assigning, coordination, distributed, owner, node, post, .. } = self;
@@ -253,22 +230,6 @@ impl Core {
             if assigning.is_quiet() {
                 owner.note_drained(ticket);
             }
-        }
-    }
-
-    /// Ends what a connection no longer listens to: MONITOR, messages or invalidations. The connection may be
-    /// closed already.
-    pub fn stop_hearing(&mut self, conn: u64, before: Hears, now: Hears) {
-        if before.commands && !now.commands {
-            self.stop_monitoring(conn);
-        }
-        if before.messages && !now.messages {
-            self.pubsub.end(conn);
-        }
-        if before.changes && !now.changes {
-            self.stop_tracking_at_nodes(conn);
-            let client = ClientId { core: self.node.core, conn };
-            self.ask(None, CoreRequest::Track { client, tracker: None });
         }
     }
 
@@ -325,11 +286,6 @@ impl Core {
         let Connection { id, session, .. } = &self.connections[index];
         !self.holding.exempts(session, spec, self.node.map.assigned().is_some())
             && self.holding.holds_back(*id, spec)
-    }
-
-    /// Shows a command to the clients that have sent MONITOR.
-    pub fn show(&mut self, index: ConnIndex, name: &str, flags: u32, args: &Args<'_>) {
-        self.monitor.show(&self.connections[index].session, name, flags, args, &mut self.post);
     }
 
     /// Queues a client's message for the replicas of this node. As in Redis, a node that is a replica itself
@@ -424,137 +380,6 @@ impl Core {
             || self.owner.waits_for_time()
     }
 
-    /// Delivers replies of this core's own commands that could not be answered at once.
-    pub fn deliver(&mut self) {
-        self.owner.tasks.long_waits.own.drain(..).for_each(|wait| note_cause(&mut self.connections, wait));
-        for finished in self.owner.tasks.take_finished() {
-            let log_wait = LogWait { shard: finished.shard, lsn: finished.lsn };
-            self.answer(finished.answer, (log_wait.lsn > Lsn::ZERO).then_some(log_wait));
-        }
-    }
-
-    #[inline]
-    pub fn answer(&mut self, answer: Answer, log_wait: Option<LogWait>) {
-        let is_final = !self.waits.takes_answers() && !self.scripts.takes_answers() && self.execs.is_empty();
-        if is_final && !matches!(answer.reply, Reply::Noted(_)) {
-            return self.reply(answer, log_wait);
-        }
-        let Some(answer) = self.after_waiters(answer, log_wait) else { return };
-        let Some(answer) = self.final_answer(answer) else { return };
-        if self.runs_again(ReplyTicket::new(answer.conn, answer.seq), &answer.reply) {
-            return;
-        }
-        let Some(answer) = self.notify_subscribers(answer, log_wait) else { return };
-        let Some(answer) = self.exec_answered(answer, log_wait) else { return };
-        self.reply(answer, log_wait);
-    }
-
-    fn reply(&mut self, answer: Answer, log_wait: Option<LogWait>) {
-        let Some(index) = self.connections.by_id(answer.conn) else { return };
-        let (session, stats) = (&self.connections[index].session, &mut self.owner.context.stats);
-        counts::note_forwarded_reply(&answer.reply, session, stats);
-        let failed = counts::note_reply(&answer.reply, session, stats);
-        if may_be_large(&answer.reply, &self.timing)
-            && let Some(timer) = self.connections[index].pending.timer(answer.seq)
-        {
-            let words = timer.words.clone();
-            self.logger(index).reply(answer.seq, &answer.reply, || words);
-        }
-        let timer = self.connections[index].pending.answer(answer.seq, answer.reply, log_wait);
-        self.record_deferred(index, &timer, failed);
-        self.timing.recycle(timer);
-        self.go_on(index);
-    }
-
-    /// Lets a connection continue after one of its commands was answered.
-    pub fn go_on(&mut self, index: ConnIndex) {
-        let connection = &mut self.connections[index];
-        if connection.pending.is_empty() {
-            connection.barrier = false;
-        }
-        if connection.blocked {
-            let id = connection.id;
-            self.connections.retry(id);
-        }
-        self.connections.queue_output(index);
-        let connection = &self.connections[index];
-        if connection.barrier {
-            self.retries.answered(connection.id, |seq| connection.pending.is_next(seq));
-            self.run_behind(connection.id);
-        }
-    }
-
-    pub fn answer_ticket(&mut self, ticket: ReplyTicket, reply: Reply) {
-        self.answer(Answer { conn: ticket.conn(), seq: ticket.seq(), reply }, None);
-    }
-
-    /// Retries blocked connections; returns whether there were any.
-    pub fn retry_runnable(&mut self) -> bool {
-        let count = self.connections.begin_retries();
-        for _ in 0..count {
-            if let Some(index) = self.connections.next_retry() {
-                self.resume(index);
-                self.connections.queue_output(index);
-            }
-        }
-        count > 0
-    }
-
-    pub fn tick(&mut self) {
-        let monotonic_ms = self.owner.context.clock.monotonic_ms();
-        self.end_pause(monotonic_ms);
-        self.answer_delayed(monotonic_ms);
-        self.forward_delayed(monotonic_ms);
-        self.tick_scripts();
-        self.distributed.tick(&self.owner.context, &mut self.connections, &mut self.post);
-        self.tick_listening(monotonic_ms);
-        self.assigning.end_cut_off(monotonic_ms, &mut self.connections);
-        self.assigning.end_stuck(monotonic_ms, &self.owner, &mut self.connections);
-        self.end_waits_to_write();
-        self.end_timed_out_waits(monotonic_ms);
-        if self.invalidations.any_behind() {
-            self.with_invalidations(Invalidations::tick);
-        }
-        self.node.note_work(monotonic_ms, &self.owner.context.stats);
-    }
-
-    /// CLIENT PAUSE, or with None CLIENT UNPAUSE.
-    pub fn pause(&mut self, pause: Option<Pause>) {
-        self.end_pause(self.owner.context.clock.monotonic_ms());
-        match pause {
-            Some(pause) => self.holding.pause(pause),
-            None => self.holding.unpause(),
-        }
-        self.owner.context.paused_writes = pause.is_some();
-        if pause.is_none() {
-            self.release_held();
-        }
-    }
-
-    /// Ends a pause that has timed out.
-    fn end_pause(&mut self, monotonic_ms: u64) {
-        if self.holding.is_over(monotonic_ms) {
-            self.holding.unpause();
-            self.owner.context.paused_writes = false;
-            self.release_held();
-        }
-    }
-
-    /// Stops new writes on this core, or lets them run again.
-    pub fn hold_writes(&mut self, by: Holder, hold: bool) -> CoreResponse {
-        self.holding.hold_writes(by, hold);
-        self.owner.context.keeps_expired = self.holding.holds_writes();
-        if !self.owner.context.keeps_expired {
-            self.release_held();
-        }
-        CoreResponse::Done
-    }
-
-    fn release_held(&mut self) {
-        self.connections.retry_blocked();
-        self.wake_held();
-    }
-
     /// Whether a command that has begun on this core may still write on this node. A blocking command that is
     /// asleep does not, as long as writes are held back; nor does a forwarded one. `pausing`: the client whose
     /// CLIENT PAUSE asks, which waits neither for its own transaction nor for commands that wait for the pause.
@@ -562,7 +387,7 @@ impl Core {
         let except = if pausing.is_some() { flag::PAUSABLE } else { 0 };
         let connections = self.connections.iter().map(|(_, connection)| connection);
         let mut running = connections
-            .filter(|of| Some(of.session.id) != pausing && !self.sleeps(of.id))
+            .filter(|of| Some(of.session.id) != pausing && !self.waits.sleeps(of.id))
             .flat_map(|of| of.pending.running_here().chain(self.execs.trailing(of.id)));
         self.check_write_guards();
         // Commands on one shard hold no guard: each that hops or waits would pay for one, while pauses are rare. Their
@@ -622,20 +447,11 @@ impl Core {
         count: usize,
         word: impl Fn(usize) -> &'a [u8],
     ) -> Box<CommandTimer> {
-        let config = &self.node.config;
-        let logged = config.slowlog_log_slower_than_us >= 0
-            || config.commandlog_request_larger_than >= 0
-            || config.commandlog_reply_larger_than >= 0;
-        let mut timer = self.timing.start_timer(called, stage);
-        match logged {
-            true => timer.words.set(count, word),
-            false => timer.words = LoggedArgs::default(),
-        }
-        timer
+        self.timing.start_timer_with_words(&self.node.config, called, stage, (count, word))
     }
 
     /// Records a command whose deferred reply has come.
-    fn record_deferred(&mut self, index: ConnIndex, timer: &CommandTimer, failed: bool) {
+    pub(super) fn record_deferred(&mut self, index: ConnIndex, timer: &CommandTimer, failed: bool) {
         if failed && timer.is_forbidden {
             return self.timing.commands.rejected(timer.called);
         }

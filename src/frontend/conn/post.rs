@@ -2,7 +2,7 @@
 //! the end of the turn.
 
 use super::lane::{LaneMessage, Moving};
-use super::nodes::links::{Links, Purpose};
+use super::links::{Links, Purpose};
 use haypile_base::limits::cores::CALLS_MAX_BYTES;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, ShardId, SlotHash};

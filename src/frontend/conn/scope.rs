@@ -1,11 +1,14 @@
 //! Lends the `Core` to its tasks while they are polled, and has what they wait for: time, the pool and other cores.
 
 use super::core::Core;
-use super::tasks::{self, unless};
+use super::tasks::{self, Tasks, unless};
 use crate::request::cores::Request;
 use crossbeam_channel::bounded;
 use haypile_base::error::ClientError;
+use haypile_base::resp::reply::Reply;
+use haypile_commands::change::SharedRequest;
 use haypile_engine::scheduler::jobs::JobResult;
+use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, ReplicationRequest};
 use scoped_tls_hkt::scoped_thread_local;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
@@ -73,11 +76,11 @@ pub(crate) fn poll_woken(core: &mut Core) {
 
 /// Calls `next` with the result of `awaited`, in a task.
 pub(crate) fn after<T>(
-    core: &mut Core,
+    tasks: &mut Tasks,
     awaited: impl Future<Output = T> + 'static,
     next: impl FnOnce(&mut Core, T) + 'static,
 ) {
-    core.tasks.spawn(async move {
+    tasks.spawn(async move {
         let result = awaited.await;
         with_core(|core| next(core, result));
     });
@@ -93,4 +96,13 @@ pub(crate) async fn sleep_unless_stopping(at_ms: u64) {
 pub(crate) async fn on_cores<T: 'static>(request: Request<T>) -> Result<Vec<T>, ClientError> {
     let (request, read) = request.into_parts();
     read(with_core(|core| core.ask(None, request)).only_item().await)
+}
+
+/// Sends the replication thread a request about what the nodes share.
+pub(crate) async fn ask_shared(request: SharedRequest) -> Result<(), ClientError> {
+    let request = CoreRequest::Replication(ReplicationRequest::Shared(request));
+    match with_core(|core| core.ask(Some(core.node.replication_lane()), request)).only_item().await.pop() {
+        Some(CoreResponse::Replication(Reply::Error(error))) => Err(error),
+        _ => Ok(()),
+    }
 }

@@ -4,16 +4,15 @@
 //! The core owns all of its state: nothing is shared or locked except what `Shared` holds.
 
 use super::accept::Listeners;
-use super::checks;
 use super::client::affinity::MoveBudget;
 use super::client::backpressure::MemoryWaits;
 use super::client::connection::{ConnIndex, Connection};
-use super::client::{counts, departure, encrypted, fairness, limited, reserve};
+use super::client::{counts, encrypted, limited, reserve};
 use super::core::Core;
+use super::distributed;
+use super::forward::links::windows;
 use super::lane::LaneMessage;
-use super::nodes::forward::links::windows;
-use super::nodes::{distributed, subscribers};
-use super::stats::observe;
+use super::run::{fairness, link_events};
 use super::stats::timing::Stages;
 use haypile_base::clock::Moment;
 use haypile_base::error::Fault;
@@ -35,6 +34,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+mod checks;
+mod departure;
+mod moving;
+mod sending;
+
 /// Progress of a core's shutdown.
 #[derive(Clone, Copy)]
 pub struct Stopping {
@@ -50,7 +54,7 @@ pub struct Serving {
     pub listeners: Listeners<ListenerId>,
     pub core: Core,
     pub moves: MoveBudget,
-    pub(super) memory_waits: MemoryWaits,
+    memory_waits: MemoryWaits,
     pub stopping: Option<Stopping>,
     /// No further warning about failed accepts before this time, by the monotonic clock.
     accept_warning_ms: u64,
@@ -85,7 +89,7 @@ impl Serving {
             supervisor::notify(supervisor::READY);
         }
         self.core.tasks.doorbell = Some(links.doorbells[usize::from(self.core.node.core.0)].clone());
-        self.core.tasks.spawn(super::nodes::distributed::unprepared::serve());
+        self.core.tasks.spawn(distributed::unprepared::serve());
         loop {
             let mut stages = Stages::begin();
             self.ring.turn(&mut events).map_err(ring_failed)?;
@@ -110,7 +114,10 @@ impl Serving {
             if ticked {
                 self.tick(&mut idle_check_ms)?;
             }
-            busy |= distributed::events::run_tasks(&mut self.core);
+            if self.core.has_woken_tasks() {
+                distributed::events::run_tasks(&mut self.core);
+                busy = true;
+            }
             stages.end(TurnStage::Run);
             self.core.owner.commit()?;
             stages.end(TurnStage::Commit);
@@ -119,7 +126,9 @@ impl Serving {
             self.core.publish_collected();
             self.core.advance_assigning();
             self.core.send_forwarded();
-            subscribers::report_subscribers(&mut self.core);
+            if self.core.pubsub.has_unreported() {
+                self.report_subscribers();
+            }
             self.send_replies().map_err(ring_failed)?;
             busy |= self.send_messages(&mut links);
             if self.stopped()? {
@@ -137,6 +146,13 @@ impl Serving {
         }
     }
 
+    fn report_subscribers(&mut self) {
+        let Core { pubsub, node, connections, post, owner, .. } = &mut self.core;
+        pubsub.report(node, connections);
+        pubsub.follow_nodes(owner.context.clock.monotonic_ms(), node, (connections, post));
+        link_events::answer_confirmed(&mut self.core);
+    }
+
     /// Handles the events that fit a turn, and leaves the others. Returns whether a tick was among them.
     fn take_events(&mut self, waiting: &mut VecDeque<RingEvent>, began: Moment) -> std::io::Result<bool> {
         let (mut ticked, mut received, mut prefetched) = (false, 0, 0);
@@ -147,7 +163,9 @@ impl Serving {
             }
             prefetched -= 1;
             let Some(event) = waiting.pop_front() else { break };
-            let Some(event) = deferred.offer(event, &self.core) else { continue };
+            let Some(event) = deferred.offer(event, &self.core.connections, &self.core.node.config) else {
+                continue;
+            };
             ticked |= matches!(event, RingEvent::Tick);
             if let RingEvent::Received { data, .. } = &event {
                 received += data.len();
@@ -166,10 +184,11 @@ impl Serving {
 
     /// `idle_check_ms`: when connections are next checked for being idle.
     fn tick(&mut self, idle_check_ms: &mut u64) -> Result<(), Fault> {
-        limited::retry_due(&mut self.core);
+        let Core { holding, connections, owner, .. } = &mut self.core;
+        limited::retry_due(&mut holding.limiter, connections, owner.context.clock.monotonic_ms());
         self.core.owner.tick()?;
         self.core.tick();
-        observe::tick(&mut self.core);
+        self.core.observer().tick();
         let monotonic_ms = self.core.owner.context.clock.monotonic_ms();
         if monotonic_ms >= *idle_check_ms {
             *idle_check_ms = monotonic_ms + IDLE_CHECK_EVERY_MS;
@@ -270,7 +289,10 @@ impl Serving {
                 }
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
-                Some(index) if error.is_none() => departure::half_closed(&mut self.core, index),
+                Some(index) if error.is_none() => {
+                    let Core { connections, spreads, owner, .. } = &mut self.core;
+                    departure::half_closed(connections, index, spreads, owner.context.clock.monotonic_ms());
+                }
                 Some(index) => {
                     if departure::broken(&mut self.core, &mut self.ring, index)? {
                         self.close(index)?;
@@ -347,7 +369,7 @@ impl Serving {
     }
 
     fn end_idle(&mut self, monotonic_ms: u64) {
-        reserve::end_idle(&mut self.core, monotonic_ms);
+        reserve::end_idle(&mut self.core.connections, monotonic_ms, &mut self.core.owner.context.stats);
         if !self.listeners.tls.is_empty() {
             encrypted::end_handshakes(&mut self.core.connections, monotonic_ms);
         }

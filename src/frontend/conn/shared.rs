@@ -1,7 +1,7 @@
 //! What all cores of the process share: flags and counters, nothing that a command on keys locks.
 
 use super::client::memory::NodeBuffers;
-use super::run::awaited::AwaitedKeys;
+use super::state::awaited::AwaitedKeys;
 use crate::request::hot_keys::HotKeys;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
 //! Typed requests to cores. The table at the end pairs each `CoreRequest` with its `CoreResponse`, so a caller gets
-//! the content of the responses and cannot expect the wrong variant. `conn/core_requests.rs` responds.
+//! the content of the responses and cannot expect the wrong variant. `conn/run/core_requests.rs` responds.
 
 use super::{Answer, Ctx};
 use bytes::Bytes;

@@ -64,6 +64,12 @@ impl Imports {
         }
     }
 
+    /// Each file, with each file that it uses.
+    pub fn uses(&self) -> impl Iterator<Item = (&[String], &[String])> {
+        let paths = self.used.iter().flat_map(|(file, paths)| paths.iter().map(move |path| (file, path)));
+        paths.filter_map(|(file, path)| Some((&file[..], self.definer(path)?)))
+    }
+
     /// The groups of modules that reach each other, after their paths are cut to this length. A module may use those
     /// inside it: they are its parts, and may in turn use what they have in common. So only a circle that needs both
     /// of these kinds of use is allowed.

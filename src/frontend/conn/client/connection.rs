@@ -50,7 +50,7 @@ pub(crate) enum Starved {
 
 /// What the unanswered commands of a connection, and those behind them, wait for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WaitsFor {
+pub(crate) enum WaitsFor {
     /// All have begun, and will end.
     Nothing,
     /// Earlier commands, or their turn. WAIT and a blocking command at another node count as that at first, because they
@@ -103,8 +103,8 @@ pub struct Connection {
     pub(crate) has_waited_in_vain: bool,
     pub paused: bool,
     /// As of the last time that its output was visited. Kept only while it has input that waits, or has ended.
-    pub(super) waits_for: WaitsFor,
-    /// The client sends nothing more: see `departure.rs`.
+    pub(crate) waits_for: WaitsFor,
+    /// The client sends nothing more: see `serve/departure.rs`.
     pub ended: bool,
     /// It has ended, and its socket is closed. Replies are dropped.
     pub(crate) is_broken: bool,
@@ -346,6 +346,8 @@ pub struct Connections {
     pub memory: BufferMemory,
     /// Ids of the connections that wait for memory, oldest first.
     pub(super) awaiting_memory: Vec<u64>,
+    /// Ids of those that came beyond `maxclients`, oldest first. Some may have left the reserve.
+    pub(super) reserve: VecDeque<u64>,
 }
 
 /// Connections blocked by overload that are retried in one turn. Most have to wait again.
@@ -402,6 +404,13 @@ impl Connections {
     pub(crate) fn note_waited_in_vain(&mut self, ticket: ReplyTicket) {
         if let Some(index) = self.by_id(ticket.conn()) {
             self[index].has_waited_in_vain = true;
+        }
+    }
+
+    /// Stops the timer of a command that now waits on purpose.
+    pub(crate) fn pause_timer(&mut self, ticket: ReplyTicket) {
+        if let Some(timer) = self.by_id(ticket.conn()).and_then(|at| self[at].pending.timer(ticket.seq())) {
+            timer.pause();
         }
     }
 
@@ -492,11 +501,6 @@ impl Connections {
     pub fn retry_blocked(&mut self) {
         let blocked = self.slab.iter().filter(|(_, connection)| connection.blocked);
         self.runnable.extend(blocked.map(|(_, connection)| connection.id));
-    }
-
-    /// Retries a connection in one of the next turns: there is too much to do now.
-    pub fn retry_later(&mut self, id: u64) {
-        self.by_id(id).into_iter().for_each(|index| self.starve(index, Starved::OfCapacity));
     }
 
     pub(crate) fn starve(&mut self, index: ConnIndex, why: Starved) {

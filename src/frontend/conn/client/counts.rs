@@ -82,3 +82,12 @@ pub fn note_forwarded_reply(reply: &Reply, session: &Session, stats: &mut CoreSt
         stats.client_errors.note(&ClientError::new(text));
     }
 }
+
+/// Answers a command that is refused before it runs. A transaction that it was to be part of fails.
+pub(crate) fn refuse(connection: &mut Connection, error: ClientError, stats: &mut CoreStats) {
+    note_error(&error, &connection.session, stats);
+    if let Some(queue) = &mut connection.session.transaction.queue {
+        queue.failed = true;
+    }
+    connection.reply(Reply::Error(error));
+}

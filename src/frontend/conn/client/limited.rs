@@ -1,11 +1,15 @@
 //! Applies `client_limits` to the commands of a core. A command that has to wait stays in its connection's input.
 
-use super::connection::{ConnIndex, Connection, Flow};
-use super::limiter::Decision;
-use crate::conn::core::Core;
+use super::connection::{Connection, Connections, Flow};
+use super::counts::refuse;
+use super::limiter::{Decision, Limiter};
 use crate::request::Run;
+use haypile_base::clock::Clock;
+use haypile_base::config::Config;
+use haypile_base::metrics::commands::CommandStats;
 use haypile_base::resp::args::Args;
-use haypile_commands::command::{KeyCommand, flag};
+use haypile_commands::command::flag;
+use haypile_engine::scheduler::owner::Owner;
 
 const SENTINELS_CHANNEL: &[u8] = b"__sentinel__:hello";
 
@@ -25,40 +29,37 @@ fn counts(run: Run, args: &Args<'_>) -> bool {
 }
 
 #[cold]
-fn decide(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Decision {
+pub(crate) fn decide(
+    limiter: &mut Limiter,
+    connection: &mut Connection,
+    run: Run,
+    args: &Args<'_>,
+    clock: &Clock,
+) -> Decision {
     if !counts(run, args) {
         return Decision::Run;
     }
-    let (connection, monotonic_ms) = (&mut core.connections[index], core.owner.context.clock.monotonic_ms());
-    core.holding.limiter.decide(connection.id, &mut connection.session, args, monotonic_ms)
+    limiter.decide(connection.id, &mut connection.session, args, clock.monotonic_ms())
 }
 
 /// Handles a command that is over a limit. `None`: it may run.
 #[cold]
-pub(crate) fn stopped(core: &mut Core, index: ConnIndex, run: Run, args: &Args<'_>) -> Option<Flow> {
-    match decide(core, index, run, args) {
+pub(crate) fn stopped(
+    limiter: &mut Limiter,
+    connection: &mut Connection,
+    (run, args): (Run, &Args<'_>),
+    (owner, stats): (&mut Owner, &mut CommandStats),
+) -> Option<Flow> {
+    match decide(limiter, connection, run, args, &owner.context.clock) {
         Decision::Run => None,
         Decision::Wait => Some(Flow::Blocked),
         Decision::Refuse => {
-            let (error, closes) = core.connections[index].session.limited.as_mut()?.refusal.take()?;
-            core.owner.end_batches();
-            core.refuse(index, error, Some(run.spec().called(args)));
+            let (error, closes) = connection.session.limited.as_mut()?.refusal.take()?;
+            owner.end_batches();
+            refuse(connection, error, &mut owner.context.stats);
+            stats.rejected(run.spec().called(args));
             Some(if closes { Flow::Ends } else { Flow::Next })
         }
-    }
-}
-
-/// Whether a large command may run. If not, `stopped` refuses it.
-pub(crate) fn admits_large(
-    core: &mut Core,
-    index: ConnIndex,
-    command: &'static KeyCommand,
-    args: &Args<'_>,
-) -> Result<bool, Flow> {
-    match decide(core, index, Run::Keys(command), args) {
-        Decision::Run => Ok(true),
-        Decision::Wait => Err(Flow::Blocked),
-        Decision::Refuse => Ok(false),
     }
 }
 
@@ -74,18 +75,18 @@ pub(crate) fn charge_replies(Connection { session, pending, .. }: &mut Connectio
     }
 }
 
-pub(crate) fn retry_due(core: &mut Core) {
-    while let Some(conn) = core.holding.limiter.next_due(core.owner.context.clock.monotonic_ms()) {
-        core.connections.retry(conn);
+pub(crate) fn retry_due(limiter: &mut Limiter, connections: &mut Connections, monotonic_ms: u64) {
+    while let Some(conn) = limiter.next_due(monotonic_ms) {
+        connections.retry(conn);
     }
 }
 
-pub(crate) fn configure(core: &mut Core) {
-    let was_on = core.holding.limiter.is_on;
-    core.holding.limiter.configure(&core.node.newest_config());
-    if was_on && !core.holding.limiter.is_on {
-        for index in core.connections.select(|_| true) {
-            core.connections[index].session.limited = None;
+pub(crate) fn configure(limiter: &mut Limiter, connections: &mut Connections, config: &Config) {
+    let was_on = limiter.is_on;
+    limiter.configure(config);
+    if was_on && !limiter.is_on {
+        for index in connections.select(|_| true) {
+            connections[index].session.limited = None;
         }
     }
 }

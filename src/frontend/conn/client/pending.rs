@@ -3,7 +3,7 @@
 //! A reply that is ready before an earlier one waits here. Encoded bytes wait until the writes that they
 //! depend on are acknowledgeable. This file knows no socket.
 
-use crate::conn::stats::timing::CommandTimer;
+use super::timer::CommandTimer;
 use bytes::Bytes;
 use haypile_base::knobs::Knob;
 use haypile_base::limits;

@@ -3,11 +3,11 @@
 //!
 //! The oldest make room for new ones, so clients cannot use the reserve up.
 
-use super::connection::{ConnIndex, Flow};
-use crate::conn::core::Core;
+use super::connection::{ConnIndex, Connections, Flow};
 use crate::request::Run;
 use haypile_base::error::ClientError;
 use haypile_base::limits::{RESERVED_CONNECTIONS_MAX, RESERVED_IDLE_MS};
+use haypile_base::metrics::CoreStats;
 use haypile_base::resp::reply::Reply;
 
 const TOO_MANY: ClientError = ClientError::fixed("ERR max number of clients reached");
@@ -17,72 +17,79 @@ const ALLOWED: [&str; 9] =
     ["acl", "auth", "client", "config", "hello", "info", "pkcluster", "quit", "shutdown"];
 
 /// The descriptors from `fd_max` on that the reserve may take: a quarter of those that are set aside for files.
-fn spare_descriptors(core: &Core) -> u64 {
-    (core.shared.fd_max / 12).min(1024)
+fn spare_descriptors(fd_max: u64) -> u64 {
+    (fd_max / 12).min(1024)
 }
 
-fn is_short_of_descriptors(core: &Core, fd: i32) -> bool {
-    u64::try_from(fd).is_ok_and(|fd| fd >= core.shared.fd_max.saturating_add(spare_descriptors(core) / 2))
+fn is_short_of_descriptors(fd: i32, fd_max: u64) -> bool {
+    u64::try_from(fd).is_ok_and(|fd| fd >= fd_max.saturating_add(spare_descriptors(fd_max) / 2))
 }
 
 /// Whether a connection that is one too many is kept. Closes an older one if necessary.
-pub(crate) fn make_room(core: &mut Core, fd: i32) -> bool {
-    if !core.node.is_in_cluster() || core.connections.is_full() {
+pub(crate) fn make_room(connections: &mut Connections, fd: i32, fd_max: u64, stats: &mut CoreStats) -> bool {
+    if connections.is_full() {
         return false;
     }
-    let connections = &core.connections;
-    core.reserve.retain(|id| connections.by_id(*id).is_some_and(|at| connections[at].is_in_reserve));
-    if (core.reserve.len() >= RESERVED_CONNECTIONS_MAX || is_short_of_descriptors(core, fd))
-        && let Some(oldest) = core.reserve.pop_front().and_then(|id| core.connections.by_id(id))
+    let mut reserve = std::mem::take(&mut connections.reserve);
+    reserve.retain(|id| connections.by_id(*id).is_some_and(|at| connections[at].is_in_reserve));
+    connections.reserve = reserve;
+    if (connections.reserve.len() >= RESERVED_CONNECTIONS_MAX || is_short_of_descriptors(fd, fd_max))
+        && let Some(oldest) = connections.reserve.pop_front().and_then(|id| connections.by_id(id))
     {
-        refuse(core, oldest);
+        refuse(connections, oldest, stats);
     }
-    u64::try_from(fd).is_ok_and(|fd| fd < core.shared.fd_max.saturating_add(spare_descriptors(core)))
+    u64::try_from(fd).is_ok_and(|fd| fd < fd_max.saturating_add(spare_descriptors(fd_max)))
 }
 
-pub(crate) fn add(core: &mut Core, index: ConnIndex) {
-    core.connections[index].is_in_reserve = true;
-    core.reserve.push_back(core.connections[index].id);
+pub(crate) fn add(connections: &mut Connections, index: ConnIndex) {
+    connections[index].is_in_reserve = true;
+    connections.reserve.push_back(connections[index].id);
 }
 
 /// Handles a command of a connection in the reserve. `None`: it may run.
 #[cold]
-pub(crate) fn stopped(core: &mut Core, index: ConnIndex, run: Run) -> Option<Flow> {
+pub(crate) fn stopped(
+    connections: &mut Connections,
+    index: ConnIndex,
+    run: Run,
+    fd_max: u64,
+    stats: &mut CoreStats,
+) -> Option<Flow> {
     let name = run.spec().name;
     // Some links are opened for single clients of another node, and those must leave descriptors for heartbeats.
     let is_short =
-        name == "haypile-forwarded" && is_short_of_descriptors(core, core.connections[index].session.fd);
+        name == "haypile-forwarded" && is_short_of_descriptors(connections[index].session.fd, fd_max);
     if name.starts_with("haypile-") && !is_short {
-        core.connections[index].is_in_reserve = false;
+        connections[index].is_in_reserve = false;
     } else if !ALLOWED.contains(&name) {
-        refuse(core, index);
+        refuse(connections, index, stats);
         return Some(Flow::Ends);
     }
     None
 }
 
-pub(crate) fn end_idle(core: &mut Core, monotonic_ms: u64) {
-    let idle = core.reserve.iter().filter_map(|id| core.connections.by_id(*id)).filter(|index| {
-        let of = &core.connections[*index];
+pub(crate) fn end_idle(connections: &mut Connections, monotonic_ms: u64, stats: &mut CoreStats) {
+    let idle = connections.reserve.iter().filter_map(|id| connections.by_id(*id)).filter(|index| {
+        let of = &connections[*index];
         of.is_in_reserve
             && of.pending.is_empty()
             && monotonic_ms >= of.session.last_command_ms + RESERVED_IDLE_MS
     });
     for index in idle.collect::<Vec<_>>() {
-        refuse(core, index);
+        refuse(connections, index, stats);
     }
 }
 
-fn refuse(core: &mut Core, index: ConnIndex) {
-    let connection = &mut core.connections[index];
+fn refuse(connections: &mut Connections, index: ConnIndex, stats: &mut CoreStats) {
+    let connection = &mut connections[index];
     if connection.closing {
         return;
     }
-    core.owner.context.stats.connections_rejected += 1;
+    stats.connections_rejected += 1;
     // A client that is in the middle of a TLS handshake could not read an error.
     if connection.tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
-        return core.connections.close_now(index);
+        return connections.close_now(index);
     }
     connection.reply(Reply::Error(TOO_MANY));
-    core.connections.close_gracefully(vec![index]);
+    connections.close_gracefully(vec![index]);
 }

@@ -5,13 +5,13 @@
 //! shard wakes it, until it finds something or times out. Other commands on the key that woke it wait for
 //! that run (`shard/ready_keys.rs` in the engine).
 
-use super::awaited::AwaitedWrite;
-use super::waits::{Phase, Wait, moves};
+use super::{blocking_at_nodes, distribute};
 use crate::conn::client::connection::{ConnIndex, Connection, Flow};
 use crate::conn::client::pending::{LogWait, ReplyTicket};
 use crate::conn::core::Core;
-use crate::conn::nodes::distributed::{self, coordinator};
-use crate::conn::nodes::forward::work::{ForwardedWork, Takes};
+use crate::conn::forward::work::{ForwardedWork, Takes};
+use crate::conn::state::awaited::AwaitedWrite;
+use crate::conn::state::waits::{Phase, Wait, moves};
 use crate::request::Run;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -55,7 +55,7 @@ impl Core {
             Phase::First if borrowed.args.len() > limits::ARGS_PER_TURN_MAX || !self.is_distributed(conn) => {
                 Verdict::Serve
             }
-            _ => self.verdict(index, &borrowed),
+            _ => self.routing(index).verdict(&borrowed),
         };
         let is_distributed = verdict == Verdict::Distribute;
         match verdict {
@@ -63,7 +63,7 @@ impl Core {
             Verdict::Wait => {
                 self.waits.of(conn).phase = Phase::Held;
                 self.notify_shards(conn, &BlockedUpdate::Postponed);
-                return self.pause_timer(ticket);
+                return self.connections.pause_timer(ticket);
             }
             Verdict::Refuse(error) => return self.answer_ticket(ticket, Reply::Error(error)),
             Verdict::Forward(peer) => return self.wait_elsewhere(conn, &peer),
@@ -76,27 +76,15 @@ impl Core {
         let call = wait.call.clone();
         // The keys may have been invalidated since the last run, which ends their tracking.
         self.note_reads_of(index, Run::Keys(call.command), &call.call().args);
-        if is_distributed {
-            coordinator::start(self, ticket, call)
-        } else {
-            self.run_for_ticket(ticket, call)
-        }
+        if is_distributed { distribute::start(self, ticket, call) } else { self.run_for_ticket(ticket, call) }
     }
 
     /// Whether the keys of this connection's command are on several nodes.
     fn is_distributed(&self, conn: u64) -> bool {
         let index = self.connections.by_id(conn).filter(|_| self.node.map.own().is_some());
         index.is_some_and(|index| {
-            self.verdict(index, &self.waits.by_conn[&conn].call.call()) == Verdict::Distribute
+            self.routing(index).verdict(&self.waits.by_conn[&conn].call.call()) == Verdict::Distribute
         })
-    }
-
-    /// Stops the timer of a command that now waits on purpose.
-    pub fn pause_timer(&mut self, ticket: ReplyTicket) {
-        let index = self.connections.by_id(ticket.conn());
-        if let Some(timer) = index.and_then(|index| self.connections[index].pending.timer(ticket.seq())) {
-            timer.pause();
-        }
     }
 
     /// Returns the answer if it is final. `None`: the command found nothing and goes on waiting.
@@ -135,7 +123,7 @@ impl Core {
             return Some(Answer { conn, seq, reply });
         }
         let ticket = wait.ticket;
-        self.pause_timer(ticket);
+        self.connections.pause_timer(ticket);
         let wait = self.waits.of(answer.conn);
         match wait.phase {
             Phase::First => {
@@ -198,7 +186,7 @@ impl Core {
             let wait = &self.waits.by_conn[&conn];
             let key = |at: &usize| (wait.call.table, Bytes::copy_from_slice(wait.call.call().args.get(*at)));
             let (ticket, keys, awaited) = (wait.ticket, wait.keys.iter().map(key).collect(), wait.awaited());
-            let at_nodes = distributed::waiting::register(&mut self.tasks, ticket, keys, awaited);
+            let at_nodes = blocking_at_nodes::register(&mut self.tasks, ticket, keys, awaited);
             self.waits.of(conn).at_nodes = Some(at_nodes);
             return 1;
         }
@@ -319,11 +307,6 @@ impl Core {
         held.into_iter().for_each(|conn| self.wake(conn));
     }
 
-    /// Whether this connection's command is asleep: it changes nothing before it is woken.
-    pub fn sleeps(&self, conn: u64) -> bool {
-        self.waits.sleeps(conn)
-    }
-
     /// Whether CLIENT LIST shows this connection as blocked: by its command, or by a pause. A command that may still
     /// find existing data does not block it.
     pub fn is_blocked(&self, conn: u64) -> bool {
@@ -356,7 +339,7 @@ impl Core {
         if let Some(wait) = self.forget_wait(conn) {
             let mut work = ForwardedWork::Call(wait.call);
             work.time_out_at(wait.until_ms, self.owner.context.clock.monotonic_ms());
-            self.forward_for_ticket(wait.ticket, work, peer, Takes::UntilServed);
+            self.forwarder().forward_for_ticket(wait.ticket, work, peer, Takes::UntilServed);
         }
     }
 
@@ -437,7 +420,7 @@ impl Core {
             let wait = &self.waits.by_conn[&conn];
             // A command whose client has disconnected ends by itself.
             let Some(index) = self.connections.by_id(conn) else { continue };
-            let verdict = self.verdict(index, &wait.call.call());
+            let verdict = self.routing(index).verdict(&wait.call.call());
             match (verdict, wait.phase) {
                 (Verdict::Distribute, _) if wait.at_nodes.is_none() => self.register_again_soon(conn),
                 (Verdict::Serve, _) if wait.at_nodes.is_some() => self.register_again_soon(conn),
@@ -482,11 +465,11 @@ impl Core {
             self.stop_awaiting_replicas(client, error);
             return true;
         }
-        self.sleeps(conn) && self.end_wait(conn, error.map(Reply::Error))
+        self.waits.sleeps(conn) && self.end_wait(conn, error.map(Reply::Error))
     }
 }
 
-/// Writes to keys that blocked commands with several keys wait for: see `run/awaited.rs`.
+/// Writes to keys that blocked commands with several keys wait for: see `state/awaited.rs`.
 impl Core {
     /// Starts a command on one shard as a barrier, if it may write a key that a blocked command with several keys waits
     /// for. `None`: it writes no such key.

@@ -1,11 +1,11 @@
 //! SLOTSMGRT-EXEC-WRAPPER on the core of the connection: while a slot moves to another node, Codis's proxy asks the old
 //! one to run each command, if its key is still there.
 
+use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Flow};
-use crate::conn::client::rights;
 use crate::conn::core::Core;
-use crate::request::Run;
-use crate::{admission, request};
+use crate::conn::state::rights;
+use crate::request::{self, Run};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;

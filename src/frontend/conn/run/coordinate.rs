@@ -5,19 +5,17 @@
 //! For a transaction, `request/multi_shard.rs` is the state machine. This file sends its steps to the shards,
 //! runs its jobs on the pool, and answers the client.
 
-use super::coordination::{Planning, RunningMultiShard};
+use super::{core_requests, distribute, link_events};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::{ReplyOptions, ReplyTicket};
-use crate::conn::client::pubsub::{Published, ReplyTarget};
+use crate::conn::client::timer::CommandTimer;
 use crate::conn::core::Core;
-use crate::conn::core_requests;
-use crate::conn::nodes::distributed;
-use crate::conn::nodes::forward::judge::Judge;
-use crate::conn::nodes::forward::{multi_node, spread, tracking};
+use crate::conn::forward::judge::Judge;
+use crate::conn::forward::{spread, tracking};
+use crate::conn::pubsub::messages::{Published, ReplyTarget};
 use crate::conn::scope::{self, after, sleep, sleep_unless_stopping};
+use crate::conn::state::coordination::{Planning, RunningMultiShard};
 use crate::conn::stats::command_log::note_cause;
-use crate::conn::stats::timing::CommandTimer;
-use crate::conn::tasks::Mailbox;
 use crate::request::compute::Copies;
 use crate::request::large_command::{self, is_large_command};
 use crate::request::multi_shard::{CoordinatorContext, MultiShardTransaction, Next};
@@ -28,9 +26,7 @@ use crate::request::tracking::Tracking;
 use crate::request::{Answer, Ctx, Fold, Later, Then};
 use haypile_base::error::ClientError;
 use haypile_base::invariant;
-use haypile_base::metrics::commands::CommandNames;
 use haypile_base::metrics::slow::Stage;
-use haypile_base::resp::args::Args;
 use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
@@ -69,13 +65,13 @@ impl Core {
 
     /// Starts a large command whose reply has been reserved: the pool locates its keys first.
     pub fn plan_large_command(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
-        self.plan(index, ticket, call, self.judge(index));
+        self.plan(index, ticket, call, self.routing(index).judge());
     }
 
     /// As `plan_large_command`, but never as a distributed transaction. If the keys are on several nodes, each node
     /// runs its part by itself, so the command is not atomic.
     pub(crate) fn plan_in_parts(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall) {
-        self.plan(index, ticket, call, self.judge(index).without_distributing());
+        self.plan(index, ticket, call, self.routing(index).judge().without_distributing());
     }
 
     fn plan(&mut self, index: ConnIndex, ticket: ReplyTicket, call: OwnedCall, judge: Judge) {
@@ -115,8 +111,8 @@ impl Core {
             self.coordination.end_large_command(&mut self.connections);
         }
         match planned {
-            Ok(LargeCommandRoute::There(call, parts)) => multi_node::send_parts(self, ticket, call, parts),
-            Ok(LargeCommandRoute::Distributed(call)) => distributed::coordinator::start(self, ticket, call),
+            Ok(LargeCommandRoute::There(call, parts)) => self.forwarder().send_parts(ticket, call, parts),
+            Ok(LargeCommandRoute::Distributed(call)) => distribute::start(self, ticket, call),
             Ok(LargeCommandRoute::Here(planned)) => {
                 let id = MultiShardId { core: self.node.core, number, conn: ticket.conn() };
                 let transaction = MultiShardTransaction::large_command(id, planned, protocol);
@@ -248,18 +244,6 @@ impl Core {
         ticket
     }
 
-    /// As `wait_for_call`, for a command about the connection or the server that other nodes answer.
-    pub(crate) fn wait_for_nodes(
-        &mut self,
-        index: ConnIndex,
-        called: CommandNames,
-        args: &Args<'_>,
-    ) -> ReplyTicket {
-        let timer = self.start_timer(called, Stage::Hop, args.len(), |at| args.get(at));
-        let options = self.connections[index].take_reply_options();
-        self.wait_behind_barrier(index, options, timer)
-    }
-
     /// Reserves the reply of the command that starts now, and blocks the later commands until it is answered.
     pub fn wait_behind_barrier(
         &mut self,
@@ -300,7 +284,7 @@ impl Core {
             Ok(Answer::AskAll(request, fold)) => self.ask_for(ticket, None, request, folded(fold)),
             Ok(Answer::AskThen(request, then)) => self.ask_for(ticket, None, request, then),
             Ok(Answer::AskAtTick(request, then)) => {
-                after(self, sleep(1), move |core, ()| core.ask_for(ticket, None, request, then));
+                after(&mut self.tasks, sleep(1), move |core, ()| core.ask_for(ticket, None, request, then));
             }
             Ok(Answer::AskOne(core, mut request, fold)) => {
                 self.note_wait(ticket, &mut request);
@@ -320,7 +304,9 @@ impl Core {
             }
             Ok(Answer::AtTime { until_ms, reply }) => {
                 let at_ms = self.owner.context.clock.monotonic_past(until_ms);
-                after(self, sleep_unless_stopping(at_ms), move |core, ()| core.answer_ticket(ticket, reply));
+                after(&mut self.tasks, sleep_unless_stopping(at_ms), move |core, ()| {
+                    core.answer_ticket(ticket, reply)
+                });
             }
             Ok(Answer::Monitor) => self.begin_monitoring(ticket),
             Ok(Answer::Track(tracking)) => self.track(ticket, tracking),
@@ -373,14 +359,14 @@ impl Core {
     fn note_wait(&mut self, ticket: ReplyTicket, request: &mut CoreRequest) {
         use ReplicationRequest::{TopOfCluster, TopOfNode};
         if let CoreRequest::Replication(TopOfNode { .. } | TopOfCluster { .. }) = request {
-            return self.pause_timer(ticket);
+            return self.connections.pause_timer(ticket);
         }
         let CoreRequest::Replication(ReplicationRequest::Wait { durable, replicas, .. }) = request else {
             return;
         };
         match self.execs.any_of(ticket.conn()) || self.scripts.is_query(ticket) {
             true => (*durable, *replicas) = (durable.map(|_| false), 0),
-            false => self.pause_timer(ticket),
+            false => self.connections.pause_timer(ticket),
         }
     }
 
@@ -403,9 +389,10 @@ impl Core {
         };
         // Set at once, for the same reason as in `begin_monitoring`.
         self.connections[index].session.tracking = tracking;
-        if !tracking::track_at_nodes(self, index, ticket) {
-            self.announce_tracking(ticket, Reply::Ok);
+        if self.connections[index].session.tracking.is_none() {
+            self.stop_tracking_at_nodes(ticket.conn());
         }
+        self.forward_with(|forwarder| tracking::track_at_nodes(forwarder, index, ticket));
     }
 
     /// Tells every core of a client's tracking settings, and then gives the client this reply.
@@ -422,11 +409,6 @@ impl Core {
         self.ask_then(None, request, |core, responses| {
             later(&mut core.node, core.owner.context.clock.now_ms(), responses);
         });
-    }
-
-    /// Makes every core forget which keys a session watches.
-    pub fn forget_watches_of(&mut self, client: u64) {
-        self.ask(None, CoreRequest::StopWatchingKeys(client));
     }
 
     /// Ends the WAIT of a client: as after its timeout, or with this error.
@@ -510,17 +492,6 @@ impl Core {
         }
     }
 
-    /// Sends a request to one thread, or with None to every core. The returned mailbox gets the responses.
-    pub(crate) fn ask(&mut self, to: Option<CoreId>, request: CoreRequest) -> Mailbox<Vec<CoreResponse>> {
-        let (from, expected) = (self.node.core, if to.is_some() { 1 } else { usize::from(self.node.cores) });
-        let (ticket, responses) = self.coordination.open_request(&request, expected);
-        match to {
-            Some(to) => self.post.send(to, Message::Ask { from, ticket, ask: request }),
-            None => self.post.send_all(|| Message::Ask { from, ticket, ask: request.clone() }),
-        }
-        responses
-    }
-
     pub(crate) fn ask_then(
         &mut self,
         to: Option<CoreId>,
@@ -528,7 +499,7 @@ impl Core {
         then: impl FnOnce(&mut Core, Vec<CoreResponse>) + 'static,
     ) {
         let responses = self.ask(to, request);
-        after(self, responses.only_item(), then);
+        after(&mut self.tasks, responses.only_item(), then);
     }
 
     /// As `ask_then`, for a command whose reply has been reserved.
@@ -572,7 +543,15 @@ impl Core {
                 ReplyTarget::Publisher(ticket) => {
                     self.answer_ticket(ticket, Reply::count(u64::from(receivers)))
                 }
-                ReplyTarget::Program(program) => multi_node::publish_at_nodes(self, program),
+                ReplyTarget::Program(program) if program.for_nodes.is_empty() => {
+                    self.answer(program.answer, program.log_wait)
+                }
+                ReplyTarget::Program(mut program) => {
+                    let ticket = ReplyTicket::new(program.answer.conn, program.answer.seq);
+                    let messages = std::mem::take(&mut program.for_nodes);
+                    let number = self.pubsub.keep_program(program);
+                    self.forward_with(|forwarder| forwarder.publish_at_nodes(ticket, &messages, number));
+                }
             }
         }
     }
@@ -615,7 +594,7 @@ impl Core {
             }
             Message::Barrier { ticket } => self.assigning.note_barrier(ticket),
             Message::Disconnected(client) => self.owner.tasks.postponed.note_gone(client),
-            Message::Unreachable { link, why } => self.any_link_lost(link, &why),
+            Message::Unreachable { link, why } => link_events::lost(self, link, &why),
             Message::Replicated { .. }
             | Message::Configured(_)
             | Message::Connect { .. }

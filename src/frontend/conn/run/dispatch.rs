@@ -5,16 +5,18 @@
 
 use super::large_command::LargeCommand;
 use super::plain::PlainPath;
-use super::server_commands;
+use super::{distribute, fairness, link_events, missing_tables, server_commands};
 use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Connection, Flow, Starved};
+use crate::conn::client::limiter::Decision;
 use crate::conn::client::pending::{LogWait, ReplyOptions, ReplyTicket};
-use crate::conn::client::{backpressure, counts, fairness, limited, protocol, reserve, rights};
+use crate::conn::client::{backpressure, counts, limited, protocol, reserve};
 use crate::conn::core::Core;
-use crate::conn::nodes::distributed::coordinator;
-use crate::conn::nodes::forward::work::{ForwardedWork, Takes};
-use crate::conn::nodes::forward::{multi_node, spread};
-use crate::conn::nodes::{link_events, missing_tables};
+use crate::conn::forward::routing::note_refused;
+use crate::conn::forward::spread;
+use crate::conn::forward::work::{ForwardedWork, Takes};
+use crate::conn::state::gate::Gate;
+use crate::conn::state::rights;
 use crate::conn::stats::command_log::{logs_short_requests, may_be_large};
 use crate::conn::stats::observe;
 use crate::request::Run;
@@ -148,9 +150,9 @@ impl Core {
         let client = ClientId { core: self.node.core, conn: connection.id };
         let mut parser = std::mem::replace(&mut connection.parser, Parser::new());
         let (mut used, mut prefetched, mut large) = (0, connection.looked_at, None);
+        let mut parse_limits = protocol::limits_for(&connection.session, &self.limits, &self.owner.context);
         let (mut path, _writer) = (PlainPath::default(), self.owner.writer(client));
-        let (mut pipeline, mut parse_limits) =
-            (std::mem::take(&mut self.pipeline), protocol::limits_for(self, index));
+        let mut pipeline = std::mem::take(&mut self.pipeline);
         pipeline.clear();
         while used < bytes.len() {
             if used >= max_bytes || slice.is_over(self.timing.last_moment()) {
@@ -169,7 +171,8 @@ impl Core {
                     Ok(None) => break,
                     Err(error) => {
                         parser = Parser::new();
-                        used = if protocol::refuse(self, index, error) { bytes.len() } else { used };
+                        let (of, stats) = (&mut self.connections[index], &mut self.owner.context.stats);
+                        used = if protocol::refuse(of, error, stats) { bytes.len() } else { used };
                         break;
                     }
                 },
@@ -197,7 +200,8 @@ impl Core {
             }
             used += length;
             if parse_limits.unauthenticated {
-                parse_limits = protocol::limits_for(self, index);
+                parse_limits =
+                    protocol::limits_for(&self.connections[index].session, &self.limits, &self.owner.context);
             }
             if flow == Flow::Ends {
                 self.connections[index].closing = true;
@@ -271,10 +275,14 @@ impl Core {
         else {
             return Ok(None);
         };
-        if missing_tables::find(self, index, Run::Keys(command), args).is_some()
-            || !limited::admits_large(self, index, command, args)?
-        {
+        if missing_tables::find(&self.node, session, Run::Keys(command), args).is_some() {
             return Ok(None);
+        }
+        let (limiter, connection) = (&mut self.holding.limiter, &mut self.connections[index]);
+        match limited::decide(limiter, connection, Run::Keys(command), args, &self.owner.context.clock) {
+            Decision::Run => {}
+            Decision::Wait => return Err(Flow::Blocked),
+            Decision::Refuse => return Ok(None),
         }
         let connection = &self.connections[index];
         let waits = connection.barrier || connection.pending.is_full() || !self.may_start_alone(index);
@@ -293,15 +301,15 @@ impl Core {
         let table = self.connections[index].session.table;
         let bytes = scratch.unwrap_or(bytes);
         if self.gate(index).is_monitored {
-            observe::starting(self, index, Run::Keys(command), &Args::new(&bytes, &spans));
+            self.observer().starting(index, Run::Keys(command), &Args::new(&bytes, &spans));
         }
         self.note_reads_of(index, Run::Keys(command), &Args::new(&bytes, &spans));
         self.note_any_command(index, [command.spec.name, ""]);
         let call = OwnedCall { command, table, shard: ShardId(0), bytes, spans };
-        if let Some(peer) = self.is_elsewhere(index, &call.call()) {
+        if let Some(peer) = self.routing(index).is_elsewhere(&call.call()) {
             let ticket = self.wait_for_call(index, &call, Stage::Hop);
             let takes = if command.may_wait(&call.call().args) { Takes::UntilServed } else { Takes::Long };
-            return self.forward_for_ticket(ticket, ForwardedWork::Call(call), &peer, takes);
+            return self.forwarder().forward_for_ticket(ticket, ForwardedWork::Call(call), &peer, takes);
         }
         self.connections[index].session.written.note_any();
         if command.may_wait(&call.call().args) {
@@ -363,10 +371,7 @@ impl Core {
         if !matches!(run, Run::Keys(command) if command.spec.changes_one_key()) {
             self.owner.end_batches();
         }
-        let stopped = gate.is_in_reserve.then(|| reserve::stopped(self, index, run)).flatten();
-        let stopped = stopped.or_else(|| missing_tables::stopped(self, index, run, args));
-        let limit = |core| gate.is_limited.then(|| limited::stopped(core, index, run, args)).flatten();
-        if let Some(flow) = stopped.or_else(|| limit(self)) {
+        if let Some(flow) = stopped_early(self, index, gate, run, args) {
             return flow;
         }
         let is_queued = gate.in_transaction && !run.spec().has(flag::RUNS_IN_MULTI);
@@ -378,7 +383,7 @@ impl Core {
         if flow != Flow::Blocked && flow != Flow::Starved {
             // The gate was read before the command ran, so MONITOR is not shown to the client that sends it.
             if gate.is_monitored && !is_queued {
-                observe::started(self, index, run, args);
+                self.observer().started(index, run, args);
             }
             self.note_any_command(index, run.spec().called(args));
             if let (Run::Keys(command), true) = (run, node_state.is_sharded) {
@@ -391,12 +396,7 @@ impl Core {
 
     /// Answers a command that is refused before it runs. `called`: `None` for an unknown command or subcommand.
     pub fn refuse(&mut self, index: ConnIndex, error: ClientError, called: Option<CommandNames>) {
-        let connection = &mut self.connections[index];
-        counts::note_error(&error, &connection.session, &mut self.owner.context.stats);
-        if let Some(queue) = &mut connection.session.transaction.queue {
-            queue.failed = true;
-        }
-        connection.reply(Reply::Error(error));
+        counts::refuse(&mut self.connections[index], error, &mut self.owner.context.stats);
         if let Some(called) = called {
             self.timing.commands.rejected(called);
         }
@@ -480,7 +480,7 @@ impl Core {
         if self.node.map.serves_all() {
             return None;
         }
-        match self.verdict(index, call) {
+        match self.routing(index).verdict(call) {
             Verdict::Serve => {
                 if self.node.map.assigned().is_some() && call.command.spec.has(flag::WRITE) {
                     self.note_written(index, call.command, &call.args);
@@ -488,7 +488,7 @@ impl Core {
                 None
             }
             Verdict::Wait => Some(Flow::Blocked),
-            Verdict::Forward(peer) => Some(self.forward(index, call, &peer)),
+            Verdict::Forward(peer) => Some(self.forwarder().forward(index, call, &peer)),
             Verdict::Distribute if !self.connections[index].pending.is_empty() => Some(Flow::Blocked),
             Verdict::Distribute => {
                 let (may_wait, call) = (call.command.may_wait(&call.args), call.to_owned());
@@ -496,18 +496,19 @@ impl Core {
                 if may_wait {
                     self.begin_waiting(ticket, call)
                 } else {
-                    coordinator::start(self, ticket, call)
+                    distribute::start(self, ticket, call)
                 }
                 Some(Flow::Next)
             }
             Verdict::Refuse(error) => {
-                let spread =
-                    if error == APART { multi_node::spread_by_keys(self, index, call) } else { None };
-                if spread.is_none() {
-                    self.note_refused(index, &error);
-                    self.refuse(index, error, Some(call.command.spec.called(&call.args)));
+                if error == APART
+                    && let Some(outcome) = self.forwarder().spread_by_keys(index, call)
+                {
+                    return Some(self.take_outcome(outcome));
                 }
-                spread.or(Some(Flow::Next))
+                note_refused(&mut self.connections[index].session, &self.node.map, &error);
+                self.refuse(index, error, Some(call.command.spec.called(&call.args)));
+                Some(Flow::Next)
             }
         }
     }
@@ -546,7 +547,9 @@ impl Core {
                     let log_wait = (lsn > Lsn::ZERO).then_some(LogWait { shard: call.shard, lsn });
                     let called = call.command.spec.called(&call.args);
                     if may_be_large(&reply, &self.timing) || logs_short_requests(&self.node.config) {
-                        observe::ran(self, index, call, &reply);
+                        observe::ran(&mut self.owner, &self.timing, call);
+                        let seq = self.connections[index].pending.next_seq();
+                        self.logger(index).call(seq, call, &reply);
                     }
                     self.connections[index].pending.reply(options, reply, log_wait);
                     let (count, word) = program::shown(call.command, &call.args);
@@ -667,4 +670,22 @@ impl Core {
                 is_queued && (tracking.chooses_in_queue || called == ["client", "caching"]);
         }
     }
+}
+
+/// Handles a command that the reserve, a missing table or a limit on its client stops. `None`: it may go on.
+#[inline]
+fn stopped_early(core: &mut Core, index: ConnIndex, gate: Gate, run: Run, args: &Args<'_>) -> Option<Flow> {
+    let (connections, stats) = (&mut core.connections, &mut core.owner.context.stats);
+    if gate.is_in_reserve
+        && let Some(flow) = reserve::stopped(connections, index, run, core.shared.fd_max, stats)
+    {
+        return Some(flow);
+    }
+    if let Some(table) = missing_tables::find(&core.node, &core.connections[index].session, run, args) {
+        return Some(missing_tables::stop(core, index, table, run, args));
+    }
+    let Core { holding, connections, owner, timing, .. } = core;
+    let counted = (owner, &mut timing.commands);
+    gate.is_limited
+        .then(|| limited::stopped(&mut holding.limiter, &mut connections[index], (run, args), counted))?
 }

@@ -4,19 +4,17 @@
 //! change nothing run before it, and so does SELECT, which the block depends on. The others run after it,
 //! since no data depends on them. If another node has the keys, only the block is forwarded.
 
-use super::execs::{AwaitedStep, Exec, TrailingCommand};
+use super::distribute;
 use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::counts::is_counted_elsewhere;
 use crate::conn::client::pending::{LogWait, ReplyTicket};
-use crate::conn::client::rights;
 use crate::conn::core::Core;
-use crate::conn::nodes::distributed::coordinator;
-use crate::conn::nodes::forward::work::Takes;
-use crate::conn::nodes::forward::{blocks, spread, waiting};
-use crate::conn::nodes::subscribers;
-use crate::conn::nodes::watches::Abort;
-use crate::conn::stats::observe;
+use crate::conn::forward::watches::Abort;
+use crate::conn::forward::work::Takes;
+use crate::conn::forward::{blocks, spread, waiting};
+use crate::conn::state::execs::{AwaitedStep, Exec, TrailingCommand};
+use crate::conn::state::rights;
 use crate::request::large_command::is_large_command;
 use crate::request::session::Session;
 use crate::request::transaction::Queue;
@@ -189,7 +187,7 @@ impl Core {
         }
         let (table, spec) = (session.table, &command.spec);
         let call = Call { command, table, shard: ShardId(0), slot: None, args: *args };
-        match self.node.map.assigned().map_or(Verdict::Serve, |_| self.verdict(index, &call)) {
+        match self.node.map.assigned().map_or(Verdict::Serve, |_| self.routing(index).verdict(&call)) {
             Verdict::Refuse(error) => Some(error),
             Verdict::Serve if self.owner.context.disk.is_full(table) && !session.is_primary => {
                 (spec.has(flag::DENYOOM) && !program::runs_script(spec)).then_some(ClientError::OOM)
@@ -332,7 +330,7 @@ impl Core {
         }
         let connection = &self.connections[index];
         let watching_node = self.cluster.watches.watching_node(connection.id, &self.forwarding);
-        match (self.verdict(index, block), watching_node) {
+        match (self.routing(index).verdict(block), watching_node) {
             (Verdict::Refuse(error), _) => Err(Abort::Error(error)),
             (Verdict::Distribute, _) => Ok(Place::Distributed),
             _ if self.cluster.watches.is_distributed(connection.id) => Ok(Place::Distributed),
@@ -375,9 +373,9 @@ impl Core {
         match place {
             _ if !has_block => self.next_exec_step(ticket.conn()),
             Place::Here => self.run_for_ticket(ticket, call),
-            Place::Distributed => coordinator::start(self, ticket, call),
+            Place::Distributed => distribute::start(self, ticket, call),
             Place::There(peer, takes) => {
-                blocks::forward_block(self, index, ticket, &call.call(), (&peer, takes))
+                blocks::forward_block(&mut self.forwarder(), index, ticket, &call.call(), (&peer, takes))
             }
         }
         Ok(Flow::Next)
@@ -453,19 +451,20 @@ impl Core {
     /// Starts a command after the block, if other nodes have to answer it. Returns whether they have.
     fn forward_step(&mut self, index: ConnIndex, ticket: ReplyTicket, step: &TrailingCommand) -> bool {
         let (spec, args) = (&step.command.spec, step.args.args());
-        if let Some(wanted) = waiting::wait_for_others(self, index, spec, &args) {
-            waiting::ask_primaries(self, index, ticket, wanted.at_once());
+        if let Some(wanted) = waiting::wait_for_others(&self.routing(index), spec, &args) {
+            self.forward_with(|forwarder| waiting::ask_primaries(forwarder, index, ticket, wanted.at_once()));
             return true;
         }
         if !matches!(spec.name, "scanx" | "pkscanrange" | "pkrscanrange" | "pkpatternmatchdel") {
             return false;
         }
         let table = self.connections[index].session.table;
-        let Some(Verdict::Forward(peer)) = self.table_verdict(index, table, spec.has(flag::WRITE)) else {
+        let Some(Verdict::Forward(peer)) = self.routing(index).table_verdict(table, spec.has(flag::WRITE))
+        else {
             return false;
         };
         self.execs.of(ticket.conn()).expect("it is under way").awaited = AwaitedStep::Forwarded(step.at);
-        blocks::forward_after_block(self, index, ticket, (spec, &args), &peer);
+        blocks::forward_after_block(&mut self.forwarder(), index, ticket, (spec, &args), &peer);
         true
     }
 
@@ -491,7 +490,12 @@ impl Core {
                 if change.space != Space::ShardChannels || !change.subscribe =>
             {
                 let notices = self.pubsub.change(&mut self.connections[index], change);
-                subscribers::confirm_subscriptions(self, ticket, notices);
+                match self.pubsub.has_unreported() {
+                    true => {
+                        self.pubsub.reports.hold(ticket, notices, self.owner.context.clock.monotonic_ms())
+                    }
+                    false => self.answer_ticket(ticket, notices),
+                }
             }
             Ok(request::Answer::Subscriptions(_)) => self.answer_ticket(ticket, NO_SHARD_CHANNELS.into()),
             // Slots were paused after EXEC began, and the pause does not wait for commands that begin now.
@@ -561,7 +565,7 @@ impl Core {
                 self.timing.commands.ran(run.spec().called(&args), 0, false);
             }
             if self.monitor.is_watched() {
-                observe::executed(self, index, run, &args, &mut table);
+                self.observer().executed(index, run, &args, &mut table);
             }
         }
     }

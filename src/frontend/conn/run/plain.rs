@@ -4,10 +4,12 @@
 //! Every other command takes the full path through `dispatch.rs`, and so does a plain one unless the gate is
 //! open.
 
-use crate::conn::client::connection::{ConnIndex, Flow};
+use crate::admin::command_table::CommandTable;
+use crate::conn::client::connection::{ConnIndex, Connections, Flow};
 use crate::conn::core::Core;
 use crate::request::Run;
 use crate::request::route::shard_of;
+use crate::request::session::Session;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::{Peer, Role};
@@ -16,6 +18,8 @@ use haypile_commands::acl::User;
 use haypile_commands::acl::commands::{self, Command};
 use haypile_commands::command::{KeyCommand, Spec, flag};
 use haypile_engine::routing::access::{Elsewhere, SlotAccess};
+use haypile_engine::routing::topology::SlotMap;
+use haypile_engine::scheduler::context::Context;
 use haypile_engine::shard::call::{Call, ClientId};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -57,7 +61,7 @@ impl PlainPath {
         gate.is_limited = gate.is_limited && core.holding.limiter.concerns(session);
         self.is_clear = core.has_plain_path && gate.is_open(session, state);
         if state.is_sharded {
-            self.access = core.slot_access(index);
+            self.access = core.routing(index).slot_access();
         }
     }
 
@@ -72,14 +76,17 @@ impl PlainPath {
         args: &Args<'_>,
         bytes: &[u8],
     ) -> Option<Flow> {
-        let planned = self.plain(core, index, args).and_then(|command| {
+        let planned = self.plain(&core.commands, &core.connections, index, args).and_then(|command| {
             let table = core.connections[index].session.table;
             let destination = match core.node.map.assigned() {
                 None => Destination::Here(match self.slot {
                     Some(slot) => core.node.map.shard_of(slot),
                     None => shard_of(&core.node.map, core.owner.context.hash_of(table), args.get(1)),
                 }),
-                Some(_) => self.destination(core, index, &command.spec, args.get(1), bytes)?,
+                Some(_) => {
+                    let (session, context) = (&mut core.connections[index].session, &core.owner.context);
+                    self.destination(session, &core.node.map, context, &command.spec, args.get(1), bytes)?
+                }
             };
             Some((command, table, destination))
         });
@@ -92,7 +99,7 @@ impl PlainPath {
             Destination::Here(shard) => {
                 core.one_shard(index, client, &Call { command, table, shard, slot: self.slot, args: *args })
             }
-            Destination::There(peer) => core.forward_plain(index, command, bytes, &peer),
+            Destination::There(peer) => core.forwarder().forward_plain(index, command, bytes, &peer),
         };
         if flow == Flow::Next {
             core.note_command(index, [command.spec.name, ""]);
@@ -106,15 +113,15 @@ impl PlainPath {
     /// Where a command runs in sharding mode. `None`: the full path has to decide that.
     fn destination(
         &self,
-        core: &mut Core,
-        index: ConnIndex,
+        session: &mut Session,
+        map: &SlotMap,
+        context: &Context,
         spec: &Spec,
         key: &[u8],
         bytes: &[u8],
     ) -> Option<Destination> {
-        let session = &mut core.connections[index].session;
-        let (map, table, writes) = (&core.node.map, session.table, spec.has(flag::WRITE));
-        let slot = self.slot.unwrap_or_else(|| core.owner.context.hash_of(table).slot_of(key));
+        let (table, writes) = (session.table, spec.has(flag::WRITE));
+        let slot = self.slot.unwrap_or_else(|| context.hash_of(table).slot_of(key));
         match map.role(table, slot) {
             Role::Primary if writes && self.access.lacks_copies => None,
             Role::Primary => {
@@ -138,13 +145,19 @@ impl PlainPath {
     }
 
     /// The command, if it may take this path.
-    fn plain(&mut self, core: &Core, index: ConnIndex, args: &Args<'_>) -> Option<&'static KeyCommand> {
+    fn plain(
+        &mut self,
+        table: &CommandTable,
+        connections: &Connections,
+        index: ConnIndex,
+        args: &Args<'_>,
+    ) -> Option<&'static KeyCommand> {
         if !self.is_clear {
             return None;
         }
         let command = match self.last {
             Some(last) if *args.get(0) == self.last_name[..] => last,
-            _ => match core.commands.find(args.get(0))? {
+            _ => match table.find(args.get(0))? {
                 Run::Keys(command) if command.spec.is_plain() => {
                     self.checked = None;
                     self.last_name = SmallVec::from_slice(args.get(0));
@@ -155,8 +168,7 @@ impl PlainPath {
         };
         self.last = Some(command);
         let fits = command.spec.arity_allows(args.len()) && args.get(1).len() <= limits::KEY_NAME_MAX_BYTES;
-        (fits && (self.is_free || self.may_run(&core.connections[index].session.user, args)))
-            .then_some(command)
+        (fits && (self.is_free || self.may_run(&connections[index].session.user, args))).then_some(command)
     }
 
     /// Whether a user who may not do everything may run the last command.

@@ -4,14 +4,15 @@
 //! on another shard, it has no effect and runs again with latches on those, too. One that needs all keys, or too
 //! many, runs again with latches on all tables. Either way it may use every key of which this node is the primary.
 
+use super::distribute;
 use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
-use crate::conn::nodes::distributed::coordinator;
-use crate::conn::nodes::forward::judge::may_distribute;
-use crate::conn::nodes::forward::work::{EncodedCommands, ForwardedWork, Takes};
-use crate::conn::nodes::forward::{blocks, waiting};
+use crate::conn::forward::judge::may_distribute;
+use crate::conn::forward::routing::{first_slot, note_refused};
+use crate::conn::forward::work::{EncodedCommands, ForwardedWork, Takes};
+use crate::conn::forward::{blocks, waiting};
 use crate::conn::scope::{after, sleep};
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::{MultiShardTransaction, may_latch};
@@ -22,7 +23,6 @@ use haypile_base::error::{Again, ClientError};
 use haypile_base::limits;
 use haypile_base::metrics::slow::Stage;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{ShardId, Slot, TableId};
@@ -30,7 +30,6 @@ use haypile_commands::command::{Group, KeyCommand, Keys, ONE_KEY, Spec};
 use haypile_commands::program::caller::Caller;
 use haypile_commands::program::script::{ScriptCall, as_sent};
 use haypile_commands::program::{self, BEYOND, BEYOND_OR_AGAIN, DISTRIBUTED, OwnArgs, block, registry};
-use haypile_commands::script::Sha;
 use haypile_engine::routing::access::Verdict;
 use haypile_engine::scheduler::messages::{Call, ClientId, Message, OwnedCall, Tracking};
 use haypile_engine::shard::latch::LatchTarget;
@@ -52,7 +51,7 @@ impl Core {
         let call = Call { command, table, shard: ShardId(0), slot: None, args: own.args() };
         // Forwarding is decided here even for a large command, whose keys the pool would otherwise locate. The pool
         // would forward the internal form of the script, which no other node understands.
-        if let Some(peer) = self.forward_target(index, &call) {
+        if let Some(peer) = self.routing(index).forward_target(&call) {
             if !self.connections[index].pending.is_empty() {
                 return Flow::Blocked;
             }
@@ -66,43 +65,12 @@ impl Core {
     /// Forwards a script or function to another node.
     fn forward_script(&mut self, index: ConnIndex, ticket: ReplyTicket, call: &Call<'_>, peer: Arc<Peer>) {
         let mut encoded = Vec::new();
-        self.pass_script_on(index, &as_sent(&call.args).args(), &mut encoded);
+        self.forwarder().pass_script_on(index, &as_sent(&call.args).args(), &mut encoded);
         let (table, encoded, writes) = (call.table, encoded.into(), call.writes());
         // Without a key it goes to the one primary of its table.
-        let slot = self.first_slot(call).or(Some(Slot(0)));
+        let slot = first_slot(&self.owner.context, call).or(Some(Slot(0)));
         let commands = EncodedCommands { table, encoded, count: 1, writes, peer: peer.clone(), slot };
-        self.forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
-    }
-
-    /// Encodes a client's call of a script or function for another node. It includes the script's text, which
-    /// that node may not have.
-    pub fn pass_script_on(&mut self, index: ConnIndex, args: &Args<'_>, encoded: &mut Vec<u8>) {
-        let session = &mut self.connections[index].session;
-        if may_distribute(&self.node, session)
-            && !args.get(0).ends_with(b"_ro")
-            && !args.get(0).ends_with(b"_RO")
-        {
-            session.written.by_scripts.insert(session.table);
-        }
-        let is_by_sha = args.is(0, "evalsha") || args.is(0, "evalsha_ro");
-        let script = Sha::parse(args.get(1)).filter(|_| is_by_sha).and_then(|sha| registry::script(&sha));
-        let name: &[u8] = if args.is(0, "evalsha_ro") { b"EVAL_RO" } else { b"EVAL" };
-        let head = script.as_ref().map_or([args.get(0), args.get(1)], |script| [name, &script.text]);
-        // The other node checks each command of the script, and does not know its user.
-        let session = &self.connections[index].session;
-        let caller = (!session.user.is_free).then(|| {
-            let command = String::from_utf8_lossy(args.get(0)).to_lowercase();
-            let client = acl_log::client_in(session, &command, self.owner.context.clock.monotonic_ms());
-            [
-                b"HAYPILE-SCRIPT".to_vec(),
-                session.user.name.to_vec(),
-                session.user.describe_rights(),
-                client.into(),
-            ]
-        });
-        let caller = caller.iter().flatten().map(Vec::as_slice);
-        let words: Vec<&[u8]> = caller.chain(head).chain(args.iter(2)).collect();
-        encode::command(words.into_iter(), encoded);
+        self.forwarder().forward_for_ticket(ticket, ForwardedWork::Commands(commands), &peer, Takes::Long);
     }
 
     /// Tells a client that tracks keys to forget all values, behind the replies that it waits for.
@@ -166,13 +134,9 @@ impl Core {
         call.program()
     }
 
-    /// Keeps a call that may have to run again, and is not answered at once. No later command of the connection may
-    /// overtake it.
+    /// See `Scripts::keep`.
     pub fn keep_script(&mut self, ticket: ReplyTicket, call: &OwnedCall) {
-        if program::may_run_again(&call.call().args, call.command) {
-            self.scripts.under_way.insert((ticket.conn(), ticket.seq()), call.clone());
-            self.connections.make_barrier(ticket);
-        }
+        self.scripts.keep(ticket, call, &mut self.connections);
     }
 
     /// A command has been answered. Returns whether it runs again.
@@ -213,8 +177,10 @@ impl Core {
             return self.answer_ticket(ticket, Reply::Silent);
         };
         self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, query.clone()));
-        if let Some(wanted) = waiting::wait_for_others(self, index, &command.spec, &args) {
-            return waiting::ask_primaries(self, index, ticket, wanted.at_once());
+        if let Some(wanted) = waiting::wait_for_others(&self.routing(index), &command.spec, &args) {
+            return self.forward_with(|forwarder| {
+                waiting::ask_primaries(forwarder, index, ticket, wanted.at_once())
+            });
         }
         let answer = self.run_queued(index, command, &args);
         self.continue_command(ticket, answer);
@@ -357,15 +323,15 @@ impl Core {
         let verdict = match is_beyond {
             true if call.call().args.get(1)[0] == DISTRIBUTED => Verdict::Distribute,
             true => self.verdict_beyond(index, &call),
-            false => self.verdict(index, &call.call()),
+            false => self.routing(index).verdict(&call.call()),
         };
         let is_paused = self.node.map.pause().is_some();
         match verdict {
             Verdict::Serve if is_beyond => self.run_over_tables(index, ticket, call),
             Verdict::Serve => self.run_for_ticket(ticket, call),
-            Verdict::Distribute => coordinator::start(self, ticket, call),
+            Verdict::Distribute => distribute::start(self, ticket, call),
             Verdict::Refuse(error) => {
-                self.note_refused(index, &error);
+                note_refused(&mut self.connections[index].session, &self.node.map, &error);
                 self.answer_ticket(ticket, error.into());
             }
             Verdict::Forward(peer) if self.node.map.own() != Some(&peer) => match call.command.spec.group {
@@ -377,10 +343,15 @@ impl Core {
                 _ if block::has_watched_keys(&call.call().args) => {
                     self.answer_ticket(ticket, ClientError::MOVING.into());
                 }
-                _ => blocks::forward_block(self, index, ticket, &call.call(), (&peer, Takes::Long)),
+                _ => {
+                    let to = (&peer, Takes::Long);
+                    blocks::forward_block(&mut self.forwarder(), index, ticket, &call.call(), to);
+                }
             },
             _ if is_paused || self.owner.context.clock.monotonic_ms() < until_ms => {
-                after(self, sleep(1), move |core, ()| core.run_when_served(ticket, call, until_ms));
+                after(&mut self.tasks, sleep(1), move |core, ()| {
+                    core.run_when_served(ticket, call, until_ms)
+                });
             }
             _ => self.answer_ticket(ticket, ClientError::MOVING.into()),
         }
@@ -399,10 +370,10 @@ impl Core {
     /// As `verdict`, for a program over all tables. The keys that it names say which node runs it. It may use any slot
     /// of that node, so it waits while one is paused, or while the node may not answer as a primary.
     fn verdict_beyond(&self, index: ConnIndex, call: &OwnedCall) -> Verdict {
-        let named = coordinator::with_reach(call, 0);
-        let (access, map) = (self.slot_access(index), &self.node.map);
+        let named = distribute::with_reach(call, 0);
+        let (access, map) = (self.routing(index).slot_access(), &self.node.map);
         let is_unsure = map.own().is_some() && (access.lapsed || access.lacks_copies && call.call().writes());
-        match self.verdict(index, &named.call()) {
+        match self.routing(index).verdict(&named.call()) {
             Verdict::Serve if is_unsure || map.pause().is_some() => Verdict::Wait,
             verdict => verdict,
         }
@@ -413,12 +384,5 @@ impl Core {
         for script in registry::all_busy(self.node.config.busy_reply_threshold_ms) {
             self.owner.turn_away(&script.keys, &ClientError::fixed(script.busy()));
         }
-    }
-
-    /// The error for nearly all commands while a script that may use any key is busy.
-    #[cold]
-    pub fn busy_error(&self) -> Option<&'static str> {
-        let busy = registry::all_busy(self.node.config.busy_reply_threshold_ms);
-        busy.iter().find(|script| script.keys.is_empty()).map(|script| script.busy())
     }
 }

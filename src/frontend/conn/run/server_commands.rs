@@ -1,13 +1,12 @@
 //! Runs a command about the connection or the server: decides whether it may start, calls its handler from
 //! `admin`, and acts on the `Answer`.
 
-use super::codis_wrapper;
+use super::{codis_wrapper, missing_scripts};
 use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::counts;
 use crate::conn::client::pending::ReplyOptions;
 use crate::conn::core::Core;
-use crate::conn::nodes::forward::{multi_node, server};
-use crate::conn::nodes::{missing_scripts, subscribers};
+use crate::conn::forward::server;
 use crate::conn::stats::command_log::may_be_large;
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
@@ -34,12 +33,9 @@ pub(crate) fn start(
         return Flow::Blocked;
     }
     if core.node.map.own().is_some()
-        && let Some(flow) = server::start(core, index, &command.spec, args)
+        && let Some(outcome) = server::start(&mut core.forwarder(), index, &command.spec, args)
     {
-        return flow;
-    }
-    if let Some(flow) = multi_node::spread_over_nodes(core, index, &command.spec, args) {
-        return flow;
+        return core.take_outcome(outcome);
     }
     if command.spec.has(flag::WRITE) {
         core.connections[index].session.written.note_any();
@@ -59,7 +55,7 @@ pub(crate) fn start(
         return Flow::Blocked;
     }
     if !core.node.config.cluster.is_empty()
-        && missing_scripts::must_wait(core, index, command.spec.name, args)
+        && missing_scripts::must_wait(&mut core.scripts, &mut core.tasks, connection, command.spec.name, args)
     {
         return Flow::Blocked;
     }
@@ -124,7 +120,7 @@ fn answered(
             if core.pubsub.has_unreported() {
                 let timer = core.start_timer(command.spec.called(args), Stage::Hop, args.len(), word);
                 let ticket = core.wait_behind_barrier(index, options, timer);
-                subscribers::confirm_subscriptions(core, ticket, notices);
+                core.pubsub.reports.hold(ticket, notices, core.owner.context.clock.monotonic_ms());
                 return Flow::Next;
             }
             (notices, Flow::Next)

@@ -9,6 +9,8 @@ use haypile_base::metrics::recording::Recorder;
 use haypile_base::metrics::slow::{Cause, CommandLog, LoggedArgs, SlowEntry, Stage, request_bytes};
 use haypile_base::resp::encode;
 use haypile_base::resp::reply::Reply;
+use haypile_commands::program;
+use haypile_engine::scheduler::messages::Call;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Whether a size exceeds a threshold. The cast turns -1, which means "off", into `u64::MAX`.
@@ -52,7 +54,7 @@ pub(crate) struct Logger<'c> {
 impl Logger<'_> {
     /// `amount`: microseconds or bytes.
     #[cold]
-    pub fn command(self, log: CommandLog, amount: u64, words: LoggedArgs, stage: Stage) {
+    pub fn command(&mut self, log: CommandLog, amount: u64, words: LoggedArgs, stage: Stage) {
         let entry = SlowEntry {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             at_s: self.now_ms / 1000,
@@ -66,7 +68,7 @@ impl Logger<'_> {
     }
 
     #[inline(never)]
-    pub fn request<'a>(self, count: usize, word: impl Fn(usize) -> &'a [u8]) {
+    pub fn request<'a>(&mut self, count: usize, word: impl Fn(usize) -> &'a [u8]) {
         let bytes = request_bytes(count, &word);
         if exceeds(bytes, self.config.commandlog_request_larger_than) {
             self.command(CommandLog::LargeRequest, bytes, LoggedArgs::of(count, word), Stage::Run);
@@ -75,7 +77,7 @@ impl Logger<'_> {
 
     /// `seq`: the number of the reply.
     #[cold]
-    pub fn reply(self, seq: u64, reply: &Reply, words: impl FnOnce() -> LoggedArgs) {
+    pub fn reply(&mut self, seq: u64, reply: &Reply, words: impl FnOnce() -> LoggedArgs) {
         if let Reply::Long(long) = reply {
             // The size of a long reply is known only when it has been sent. Keep the command's arguments until then.
             long.request.get_or_init(words);
@@ -86,12 +88,20 @@ impl Logger<'_> {
         }
     }
 
-    pub fn long_reply(self, bytes: u64, words: LoggedArgs) {
+    /// A command on keys that was answered at once.
+    #[cold]
+    pub fn call(&mut self, seq: u64, call: &Call<'_>, reply: &Reply) {
+        let (count, word) = program::shown(call.command, &call.args);
+        self.request(count, &word);
+        self.reply(seq, reply, || LoggedArgs::of(count, word));
+    }
+
+    pub fn long_reply(&mut self, bytes: u64, words: LoggedArgs) {
         self.timing.traffic.note_long_reply(self.session.id, bytes, self.recorder);
         self.reply_of(bytes, || words);
     }
 
-    fn reply_of(self, bytes: u64, words: impl FnOnce() -> LoggedArgs) {
+    fn reply_of(&mut self, bytes: u64, words: impl FnOnce() -> LoggedArgs) {
         if exceeds(bytes, self.config.commandlog_reply_larger_than) {
             self.command(CommandLog::LargeReply, bytes, words(), Stage::Run);
         }

@@ -4,6 +4,7 @@
 
 use super::traffic::Traffic;
 use crate::admin::command_table::CommandTable;
+use crate::conn::client::timer::CommandTimer;
 use haypile_base::clock::Moment;
 use haypile_base::config::Config;
 use haypile_base::limits::cores::SPARE_TIMERS_MAX;
@@ -94,61 +95,6 @@ impl Stages {
     }
 }
 
-/// Measures a command that will be answered later.
-#[derive(Debug)]
-pub struct CommandTimer {
-    pub called: CommandNames,
-    at: Moment,
-    /// Set while the command waits on purpose: how many nanoseconds it had run before.
-    ran: Option<u64>,
-    pub stage: Stage,
-    /// The arguments for the slow log and COMMANDLOG; empty if all logs are off.
-    pub words: LoggedArgs,
-    /// The user has lost the right to run the command while it was blocked, so it counts as rejected, not as run.
-    pub is_forbidden: bool,
-    /// What this node runs for it now: the command itself, or a step of an EXEC. `None` while it waits for
-    /// another node.
-    pub runs_here: Option<&'static str>,
-}
-
-impl CommandTimer {
-    /// For a command that began before.
-    pub fn since(at: Moment, called: CommandNames, stage: Stage, words: LoggedArgs) -> Box<CommandTimer> {
-        let runs_here = Some(called[0]);
-        Box::new(CommandTimer { called, at, ran: None, stage, words, is_forbidden: false, runs_here })
-    }
-
-    pub fn name(&self) -> &'static str {
-        self.called[0]
-    }
-
-    /// Stops the timer: from now on the command waits on purpose, for a key or for replicas.
-    pub fn pause(&mut self) {
-        self.ran.get_or_insert(self.at.elapsed());
-    }
-
-    pub fn is_paused(&self) -> bool {
-        self.ran.is_some()
-    }
-
-    /// Starts the timer again: of a command that runs several times only the last run counts.
-    pub fn restart(&mut self) {
-        (self.at, self.ran) = (Moment::now(), None);
-    }
-
-    /// Nanoseconds.
-    pub fn took(&self) -> u64 {
-        self.ran.unwrap_or_else(|| self.at.elapsed())
-    }
-}
-
-#[cfg(test)]
-impl CommandTimer {
-    pub fn nothing() -> Box<CommandTimer> {
-        CommandTimer::since(Moment::now(), ["ping", ""], Stage::Run, LoggedArgs::default())
-    }
-}
-
 impl Timing {
     pub(crate) fn new(config: &Config) -> Timing {
         Timing { reply_threshold: config.commandlog_reply_larger_than, ..Timing::default() }
@@ -200,8 +146,27 @@ impl Timing {
         let Some(mut timer) = self.spare_timers.pop() else {
             return CommandTimer::since(at, called, stage, LoggedArgs::default());
         };
-        (timer.called, timer.at, timer.ran, timer.stage) = (called, at, None, stage);
-        (timer.is_forbidden, timer.runs_here) = (false, Some(called[0]));
+        timer.reuse(at, called, stage);
+        timer
+    }
+
+    /// As `start_timer`, and keeps the command's words if a log may need them.
+    #[inline]
+    pub(crate) fn start_timer_with_words<'a>(
+        &mut self,
+        config: &Config,
+        called: CommandNames,
+        stage: Stage,
+        (count, word): (usize, impl Fn(usize) -> &'a [u8]),
+    ) -> Box<CommandTimer> {
+        let logged = config.slowlog_log_slower_than_us >= 0
+            || config.commandlog_request_larger_than >= 0
+            || config.commandlog_reply_larger_than >= 0;
+        let mut timer = self.start_timer(called, stage);
+        match logged {
+            true => timer.words.set(count, word),
+            false => timer.words = LoggedArgs::default(),
+        }
         timer
     }
 

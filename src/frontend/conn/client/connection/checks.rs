@@ -41,7 +41,7 @@ impl Connections {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conn::stats::timing::CommandTimer;
+    use crate::conn::client::timer::CommandTimer;
     use haypile_base::resp::reply::Reply;
     use haypile_io::runtime::ring::SocketId;
 
