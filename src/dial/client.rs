@@ -4,7 +4,6 @@ pub use crate::decode::Reply;
 use crate::decode::{BadLine, Decoder, LINE_MAX_BYTES};
 use crate::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
-use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::Duration;
 
@@ -15,27 +14,14 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
 
 /// Why a command has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The server has replied with this error. Another attempt would be refused too.
+    /// The server has replied with this error.
+    #[error("{0}")]
     Refused(String),
     /// The server was not reached, or the connection has ended.
-    Lost(io::Error),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Refused(why) => f.write_str(why),
-            Failure::Lost(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Lost(error)
-    }
+    #[error(transparent)]
+    Lost(#[from] io::Error),
 }
 
 /// Appends a command.

@@ -93,6 +93,7 @@ mod cluster_backup;
 mod compat;
 mod failure;
 mod node_login;
+mod parallel;
 #[doc(hidden)]
 pub mod server;
 mod standby;

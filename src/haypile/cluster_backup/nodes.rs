@@ -1,20 +1,19 @@
 //! Sends a node the requests of backups and restores. Errors begin with its address.
 
+pub use crate::parallel::in_parallel;
 use bytes::Bytes;
 use dial::access::Server;
-use dial::client::{Client, Reply, encode};
-use haypile_base::limits::cluster_backup::{IDLE_MAX, NODES_AT_ONCE};
+use dial::client::{Reply, encode};
+use dial::connection::Connection;
+use haypile_base::limits::cluster_backup::IDLE_MAX;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::util::locked;
 use haypile_cluster::entries::{from_json, to_json};
 use haypile_control::cluster_backup::items::{Item, Items};
 use haypile_control::cluster_backup::messages::{Request, Response};
 use haypile_replication::protocol::position::{Position, SlotName};
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
@@ -41,12 +40,8 @@ impl From<String> for Failure {
 
 pub struct Node {
     address: String,
-    /// None after a failure, when the next reply may be that of an earlier request.
-    client: Option<Client>,
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
+    /// It is not opened again, since another node may answer then.
+    connection: Connection,
 }
 
 impl Node {
@@ -58,8 +53,9 @@ impl Node {
         patience: Duration,
     ) -> Result<Node, String> {
         let Peer { host, port } = Peer::parse(address).ok_or_else(|| format!("{address:?} is no address"))?;
-        let client = login(&host, port)?.client(patience).map_err(|why| format!("{address}: {why}"))?;
-        let mut node = Node { address: address.into(), client: Some(client) };
+        let mut node =
+            Node { address: address.into(), connection: Connection::to(&login(&host, port)?, patience) };
+        node.connection.select(0)?;
         id.map(|id| node.ask(&Request::Is(id.into()), &[])).transpose()?;
         Ok(node)
     }
@@ -73,21 +69,11 @@ impl Node {
     }
 
     pub fn is_connected(&self) -> bool {
-        self.client.is_some()
-    }
-
-    fn with_client<T>(&mut self, work: impl FnOnce(&mut Client) -> io::Result<T>) -> Result<T, String> {
-        let mut client = self.client.take().ok_or_else(|| self.failed("the connection has failed"))?;
-        let done = work(&mut client).map_err(|error| match is_timeout(&error) {
-            true => self.failed("it does not answer"),
-            false => self.failed(error),
-        })?;
-        self.client = Some(client);
-        Ok(done)
+        self.connection.is_open()
     }
 
     pub fn set_patience(&mut self, patience: Duration) -> Result<(), String> {
-        self.with_client(|client| client.set_patience(Some(patience)))
+        Ok(self.connection.if_open()?.set_timeout(patience)?)
     }
 
     pub fn send(&mut self, request: &Request, payload: &[u8]) -> Result<(), String> {
@@ -96,7 +82,7 @@ impl Node {
             &[&b"HAYPILE-CLUSTER"[..], &b"BACKUP"[..], to_json(request).as_bytes(), payload],
             &mut command,
         );
-        self.with_client(|client| client.ask_all(&command, 0)).map(drop)
+        Ok(self.connection.if_open()?.ask_all(0, &command, 0).map(drop)?)
     }
 
     pub fn receive(&mut self) -> Result<(Response, Bytes), String> {
@@ -104,14 +90,8 @@ impl Node {
     }
 
     /// After each timeout, it goes on waiting if `waits` says so.
-    pub fn receive_while(&mut self, mut waits: impl FnMut() -> bool) -> Result<(Response, Bytes), String> {
-        let read = |client: &mut Client| loop {
-            match client.ask_all(&[], 1) {
-                Err(error) if is_timeout(&error) && waits() => {}
-                read => return read,
-            }
-        };
-        match self.with_client(read)?.pop() {
+    pub fn receive_while(&mut self, waits: impl FnMut() -> bool) -> Result<(Response, Bytes), String> {
+        match self.connection.if_open()?.receive_while(waits)? {
             Some(Reply::Array(both)) => match <[Reply; 2]>::try_from(both) {
                 Ok([Reply::Text(response), Reply::Text(payload)]) => {
                     Ok((from_json(&self.address, &response)?, payload.into()))
@@ -186,23 +166,4 @@ impl Drop for Stream<'_> {
             tracing::debug!(why, "a node closes a read by itself, later");
         }
     }
-}
-
-/// Does the work for several nodes at once. The results are in no order.
-pub fn in_parallel<T: Send, R: Send>(
-    all: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    let all: Vec<T> = all.into_iter().collect();
-    let (threads, left) = (all.len().min(NODES_AT_ONCE), Mutex::new(all));
-    let next = || locked(&left).pop();
-    let run = || std::iter::from_fn(next).map(&work).collect::<Vec<R>>();
-    thread::scope(|scope| {
-        // This thread does what those do not that cannot be started.
-        let others: Vec<_> =
-            (1..threads).filter_map(|_| thread::Builder::new().spawn_scoped(scope, run).ok()).collect();
-        let mut results = run();
-        results.extend(others.into_iter().flat_map(|other| other.join().expect("the work does not panic")));
-        results
-    })
 }

@@ -11,4 +11,3 @@ pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub mod top;
 pub mod tune;
-mod watching;

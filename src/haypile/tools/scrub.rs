@@ -4,10 +4,10 @@
 
 use crate::failure::failed;
 use crate::tools::top::snapshot::Snapshot;
-use crate::tools::watching::Watching;
 use clap::Parser;
 use dial::access::{Named, Server};
 use dial::client::Failure;
+use dial::connection::Connection;
 use haypile_base::util::progress::Progress;
 use haypile_cluster::cli::{ClusterArgs, EtcdLogin, is_confirmed};
 use std::ffi::OsString;
@@ -101,10 +101,10 @@ fn recopy(server: &Server, slots: &str, yes: bool) -> Result<bool, String> {
     Ok(true)
 }
 
-type Nodes<'s> = [Result<Scrub<'s>, Failure>];
+type Nodes = [Result<Scrub, Failure>];
 
 /// Returns when all scrubs have ended.
-fn show_progress(nodes: &mut Nodes<'_>) {
+fn show_progress(nodes: &mut Nodes) {
     let files = Progress::new("scrub", None);
     while nodes.iter().flatten().any(|node| !["idle", "comparing"].contains(&node.now.text("scrub_state"))) {
         files.set_total(sum(nodes, "scrub_total_bytes"));
@@ -119,7 +119,7 @@ fn show_progress(nodes: &mut Nodes<'_>) {
     }
 }
 
-fn look(nodes: &mut Nodes<'_>) {
+fn look(nodes: &mut Nodes) {
     sleep(LOOK_EVERY);
     for node in nodes {
         if let Ok(Err(why)) = node.as_mut().map(Scrub::look) {
@@ -128,31 +128,31 @@ fn look(nodes: &mut Nodes<'_>) {
     }
 }
 
-fn sum(nodes: &Nodes<'_>, field: &str) -> u64 {
+fn sum(nodes: &Nodes, field: &str) -> u64 {
     nodes.iter().flatten().map(|node| node.now.number(field) as u64).sum()
 }
 
 /// The scrub of one node, with its INFO damage from before and now.
-struct Scrub<'s> {
-    node: Watching<'s>,
+struct Scrub {
+    node: Connection,
     before: Snapshot,
     now: Snapshot,
 }
 
-impl Scrub<'_> {
-    fn begin(server: &Server) -> Result<Scrub<'_>, Failure> {
-        let mut node = Watching::connect(server, ANSWER_WAIT)?;
-        let before = Snapshot::parse(&node.ask(&["INFO", "damage"])?.text());
+impl Scrub {
+    fn begin(server: &Server) -> Result<Scrub, Failure> {
+        let mut node = Connection::to(server, ANSWER_WAIT);
+        let before = Snapshot::parse(&node.read(&["INFO", "damage"])?.text());
         if before.text("scrub_state") == "?" {
             return Err(Failure::Refused("it is no haypile, or has an earlier version".into()));
         }
-        server.client(ANSWER_WAIT)?.ask(&["HAYPILE-DAMAGE", "SCRUB"])?;
+        node.run(0, &["HAYPILE-DAMAGE", "SCRUB"])?;
         let mut scrub = Scrub { node, before, now: Snapshot::default() };
         scrub.look().map(|()| scrub)
     }
 
     fn look(&mut self) -> Result<(), Failure> {
-        self.now = Snapshot::parse(&self.node.ask(&["INFO", "damage"])?.text());
+        self.now = Snapshot::parse(&self.node.read(&["INFO", "damage"])?.text());
         match self.now.text("scrub_last_error") {
             why if why.is_empty() || self.now.text("scrub_state") == "starting" => Ok(()),
             why => Err(Failure::Refused(format!("the scrub stands still: {why}"))),

@@ -9,10 +9,10 @@ use crate::cluster_backup::repository::Repository;
 use crate::server::datadir::DataDir;
 use crate::tools::check;
 use crate::tools::top::snapshot::Snapshot;
-use crate::tools::watching::Watching;
 use clap::{Parser, Subcommand};
 use dial::access::{Named, Server};
 use dial::client::Failure;
+use dial::connection::Connection;
 use haypile_base::util::progress::Progress;
 use haypile_replication::archive::fetch;
 use haypile_replication::archive::scratch::{self, Scratch};
@@ -88,7 +88,7 @@ fn save(server: &Server) -> Result<String, Failure> {
     let mut client = server.client(ANSWER_WAIT)?;
     // A backup that has much to copy or to verify may take hours.
     client.set_patience(None)?;
-    let mut other = Watching::connect(server, ANSWER_WAIT)?;
+    let mut other = Connection::to(server, ANSWER_WAIT);
     thread::scope(|scope| {
         let saved = scope.spawn(move || client.ask(&["SAVE"]));
         let mut progress = None;
@@ -109,8 +109,8 @@ fn save(server: &Server) -> Result<String, Failure> {
     }
 }
 
-fn persistence(server: &mut Watching<'_>) -> Result<Snapshot, Failure> {
-    Ok(Snapshot::parse(&server.ask(&["INFO", "persistence"])?.text()))
+fn persistence(server: &mut Connection) -> Result<Snapshot, Failure> {
+    Ok(Snapshot::parse(&server.read(&["INFO", "persistence"])?.text()))
 }
 
 /// Proves that a moment can be restored, by doing so.

@@ -7,11 +7,11 @@ mod keys;
 mod screen;
 pub mod snapshot;
 
-use super::watching::Watching;
 use crate::failure::failed;
 use clap::Parser;
 use dial::access::Named;
-use dial::client::{Failure, Reply};
+use dial::client::Reply;
+use dial::connection::Connection;
 use haypile_base::limits::hot_keys::RECORDING_MAX_MS;
 use screen::Change;
 use snapshot::{Slow, Snapshot};
@@ -53,8 +53,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 fn watch(options: &Options) -> Result<(), String> {
     let server = options.server.server()?;
     let address = server.to_string();
-    let failed = |why: Failure| format!("{address}: {why}");
-    let mut server = Watching::connect(&server, ANSWER_WAIT).map_err(failed)?;
+    let mut server = Connection::to(&server, ANSWER_WAIT);
     let interval = Duration::try_from_secs_f64(options.interval_s.clamp(0.1, 3600.0))
         .map_err(|_| "--interval-s must be a number".to_owned())?;
     let live = io::stdout().is_terminal() && !options.once;
@@ -65,17 +64,16 @@ fn watch(options: &Options) -> Result<(), String> {
         return show(live, || {
             sleep(next.saturating_duration_since(Instant::now()));
             next = Instant::now() + interval;
-            let json =
-                server.ask(&["HAYPILE-TOP", "CLUSTER", &duration_ms.to_string()]).map_err(failed)?.text();
+            let json = server.read(&["HAYPILE-TOP", "CLUSTER", &duration_ms.to_string()])?.text();
             let rankings = serde_json::from_str(&json).map_err(|error| format!("{address}: {error}"))?;
             Ok(keys::draw(&address, &rankings, duration_ms as f64 / 1000.0, height()))
         });
     }
-    let (mut before, mut at) = (take_snapshot(&mut server).map_err(failed)?, Instant::now());
+    let (mut before, mut at) = (take_snapshot(&mut server)?, Instant::now());
     show(live, || {
         sleep(interval);
-        let now = take_snapshot(&mut server).map_err(failed)?;
-        let slow = slow(&mut server).map_err(failed)?;
+        let now = take_snapshot(&mut server)?;
+        let slow = slow(&mut server)?;
         let change = Change { before: &before, now: &now, elapsed_s: at.elapsed().as_secs_f64() };
         let text = screen::draw(&address, &change, &slow, height());
         (before, at) = (now, Instant::now());
@@ -111,14 +109,14 @@ fn over_the_last(text: &str, height: usize) -> String {
     format!("\x1b[?7l\x1b[H{lines}\x1b[J\x1b[?7h")
 }
 
-fn take_snapshot(server: &mut Watching<'_>) -> Result<Snapshot, Failure> {
-    Ok(Snapshot::parse(&server.ask(&["INFO", "all"])?.text()))
+fn take_snapshot(server: &mut Connection) -> Result<Snapshot, String> {
+    Ok(Snapshot::parse(&server.read(&["INFO", "all"])?.text()))
 }
 
 /// The newest slow commands, with the stage that was slow.
-fn slow(server: &mut Watching<'_>) -> Result<Vec<Slow>, Failure> {
-    let entries = server.ask(&["SLOWLOG", "GET", &SLOW_SHOWN.to_string()])?;
-    let stages = server.ask(&["SLOWLOG", "STAGES", &(2 * SLOW_SHOWN).to_string()])?;
+fn slow(server: &mut Connection) -> Result<Vec<Slow>, String> {
+    let entries = server.read(&["SLOWLOG", "GET", &SLOW_SHOWN.to_string()])?;
+    let stages = server.read(&["SLOWLOG", "STAGES", &(2 * SLOW_SHOWN).to_string()])?;
     let stage_of = |id: &Reply| {
         let of = stages.items().iter().map(Reply::items).find(|stage| stage.first() == Some(id));
         // The cause of a wait says more than its stage.

@@ -1,11 +1,13 @@
 //! Sends commands on single keys into a cluster, through any of its nodes, and reports for which keys they may not have
 //! had the same effect as at their source.
 
-use super::connection::{Connection, Work, in_parallel};
+use crate::parallel::at_once;
 use dial::access::Server;
 use dial::client::Reply;
+use dial::connection::Connection;
 use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::readable;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -106,11 +108,12 @@ impl KeyRouter {
     /// Runs all steps, those on one key in their order. Returns the keys of the steps that have failed.
     pub fn run(&mut self, steps: &[Step]) -> Vec<(DbKey, StepFailure)> {
         let count = if steps.len() < SPREAD_FROM { 1 } else { self.0.len() };
-        let mut work = vec![Work::<&Step>::new(); count];
+        let mut work = vec![BTreeMap::<u32, Vec<&Step>>::new(); count];
         for step in steps {
             work[xxh3_64(&step.name.key) as usize % count].entry(step.name.db).or_default().push(step);
         }
-        let failures = in_parallel(&mut self.0, &work, |connection, work| {
+        let busy = self.0.iter_mut().zip(&work).filter(|(_, work)| !work.is_empty());
+        let failures = at_once(busy, |(connection, work)| {
             work.iter().flat_map(|(db, steps)| run_steps(connection, *db, steps)).collect::<Vec<_>>()
         });
         failures.into_iter().flatten().collect()
@@ -123,7 +126,7 @@ impl KeyRouter {
 
     /// Like `ask`, for commands that are encoded already. Together they must fit into the sockets' buffers.
     pub fn ask_all(&mut self, db: u32, commands: &[u8], replies: usize) -> Result<Vec<Reply>, String> {
-        self.0[0].ask_all(db, commands, replies)
+        Ok(self.0[0].ask_all(db, commands, replies)?)
     }
 
     /// How many connections were lost.

@@ -1,11 +1,13 @@
 //! Sends each command to the primary of its slot, over one connection for each node. If the slot has another primary by
 //! now, the node forwards the command. Any failure fails the whole batch.
 
-use super::connection::{Connection, NO_NODES, Work, in_parallel};
+use crate::parallel::at_once;
 use dial::access::Server;
 use dial::client::Reply;
+use dial::connection::{Connection, NO_NODES};
 use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::view::Placed;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a reply may take: longer than a command waits for a new primary.
@@ -19,7 +21,7 @@ pub struct SlotRouter {
 
 impl SlotRouter {
     pub fn new(placed: Placed) -> SlotRouter {
-        let connection = |node: &Server| Connection::new([node.clone()].into(), 0, ANSWER_WAIT);
+        let connection = |node: &Server| Connection::to(node, ANSWER_WAIT);
         SlotRouter { connections: placed.nodes.iter().map(connection).collect(), placed }
     }
 
@@ -38,7 +40,7 @@ impl SlotRouter {
         for connection in &mut self.connections {
             match connection.ask(db, words) {
                 Ok(reply) => return reply.into_result(),
-                Err(why) => lost = why,
+                Err(why) => lost = why.into(),
             }
         }
         Err(lost)
@@ -46,12 +48,13 @@ impl SlotRouter {
 
     /// Runs commands, those for one slot of a database in their order. Fails if one of them does.
     pub fn run(&mut self, commands: &[((u32, Slot), Vec<u8>)]) -> Result<Vec<Reply>, String> {
-        let mut work = vec![Work::<usize>::new(); self.connections.len()];
+        let mut work = vec![BTreeMap::<u32, Vec<usize>>::new(); self.connections.len()];
         for (at, ((db, slot), _)) in commands.iter().enumerate() {
             let primary = self.placed.primaries.get(&(TableId(*db), *slot)).copied().unwrap_or(0);
             work.get_mut(primary).ok_or(NO_NODES)?.entry(*db).or_default().push(at);
         }
-        let answered = in_parallel(&mut self.connections, &work, |connection, work| {
+        let busy = self.connections.iter_mut().zip(&work).filter(|(_, work)| !work.is_empty());
+        let answered = at_once(busy, |(connection, work)| {
             let mut replies = Vec::new();
             for (db, indexes) in work {
                 let bytes = indexes.iter().map(|at| &commands[*at].1[..]).collect::<Vec<_>>().concat();
@@ -75,7 +78,9 @@ impl SlotRouter {
         for (at, connection) in self.connections.iter_mut().enumerate() {
             match connection.ask(0, words) {
                 Ok(Reply::Error(why)) => return Err(format!("{}: {why}", self.placed.nodes[at])),
-                Err(why) if self.placed.primaries.values().any(|primary| *primary == at) => return Err(why),
+                Err(why) if self.placed.primaries.values().any(|primary| *primary == at) => {
+                    return Err(why.into());
+                }
                 _ => {}
             }
         }

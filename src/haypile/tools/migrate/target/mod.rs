@@ -8,11 +8,10 @@
 //! | `by_slot` | the primary of each slot | the batch fails, and a Pika resends it |
 //! | `by_key` | any node of a cluster | the keys concerned are fetched again from a Redis |
 //!
-//! `connection` is what the last two share. `node` finds or starts a node, and `expiry` pauses its expiry.
+//! `node` finds or starts a node, and `expiry` pauses its expiry.
 
 pub mod by_key;
 pub mod by_slot;
-pub mod connection;
 pub mod expiry;
 pub mod loader;
 pub mod node;

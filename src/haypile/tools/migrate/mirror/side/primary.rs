@@ -1,10 +1,11 @@
 //! A connection to one primary, and requests on single keys that are spread over several.
 
+use crate::parallel::at_once;
 use crate::tools::migrate::source::redis::client::forbids_command;
 use crate::tools::migrate::target::by_key::{DbKey, SENT_BYTES};
-use crate::tools::migrate::target::connection::{Connection, at_once};
 use dial::access::Server;
 use dial::client::{Reply, encode};
+use dial::connection::Connection;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,14 +49,15 @@ pub struct Primary {
     pub server: Server,
     pub address: Address,
     connection: Connection,
-    /// The losses of the connection at the last `info`. After a further one, another process may answer at the address.
-    checked: Option<u64>,
 }
 
 impl Primary {
     pub fn new(server: Server) -> Primary {
-        let connection = Connection::new([server.clone()].into(), 0, ANSWER_WAIT);
-        Primary { address: server.to_string().into(), server, connection, checked: None }
+        Primary {
+            address: server.to_string().into(),
+            connection: Connection::to(&server, ANSWER_WAIT),
+            server,
+        }
     }
 
     pub fn losses(&self) -> u64 {
@@ -64,26 +66,21 @@ impl Primary {
 
     /// Asks for a section of INFO. Nothing else connects, so that the caller knows who answers.
     pub fn info(&mut self, section: &str) -> Result<String, String> {
-        let reply = self.connection.ask(0, &["INFO", section])?;
-        let text = reply.into_result().map_err(|why| format!("{}: {why}", self.address))?.text();
-        self.checked = Some(self.losses());
-        Ok(text)
+        let is_new = !self.connection.is_open();
+        let reply = self.connection.run(0, &["INFO", section]);
+        if is_new && reply.is_err() {
+            self.distrust();
+        }
+        Ok(reply?.text())
     }
 
     /// Sends no requests until the next `info`.
     pub fn distrust(&mut self) {
-        self.checked = None;
+        self.connection.close();
     }
 
     pub fn ask(&mut self, db: u32, words: &[impl AsRef<[u8]>]) -> Result<Reply, String> {
-        self.connected()?.ask(db, words)?.into_result().map_err(|why| format!("{}: {why}", self.address))
-    }
-
-    fn connected(&mut self) -> Result<&mut Connection, String> {
-        match self.checked == Some(self.losses()) {
-            true => Ok(&mut self.connection),
-            false => Err(format!("{} is not connected", self.address)),
-        }
+        Ok(self.connection.if_open()?.run(db, words)?)
     }
 
     fn pipeline(&mut self, mut requests: Vec<(usize, &Request<'_>)>) -> Vec<(usize, Replies)> {
@@ -98,12 +95,14 @@ impl Primary {
                 sent.append(&next.commands, next.count);
                 taken += 1;
             }
-            let replies =
-                self.connected().and_then(|open| open.ask_all(first.name.db, &sent.commands, sent.count));
+            let replies = self
+                .connection
+                .if_open()
+                .and_then(|open| open.ask_all(first.name.db, &sent.commands, sent.count));
             let mut replies = replies.map(Vec::into_iter);
             for (at, request) in &rest[..taken] {
                 let own = replies.as_mut().map(|replies| replies.take(request.count).collect());
-                all.push((*at, own.map_err(|why| why.clone())));
+                all.push((*at, own.map_err(|why| why.to_string())));
             }
             rest = &rest[taken..];
         }

@@ -3,7 +3,8 @@
 
 use crate::tools::migrate::source::link::Ended;
 use dial::access::Server;
-use dial::client::{Client, Failure, Reply};
+use dial::client::{Failure, Reply};
+use dial::connection::{Connection, Failed};
 use haypile_base::resp::encode;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,9 +43,9 @@ impl From<String> for SourceError {
     }
 }
 
-impl From<Failure> for SourceError {
-    fn from(failure: Failure) -> SourceError {
-        SourceError::Other(failure.to_string())
+impl From<Failed> for SourceError {
+    fn from(failed: Failed) -> SourceError {
+        SourceError::Other(Failure::from(failed).to_string())
     }
 }
 
@@ -118,7 +119,7 @@ pub fn forbids_command(why: &str) -> bool {
 
 pub struct RedisSource {
     pub server: Server,
-    client: Option<Client>,
+    connection: Connection,
     /// The run id of the server that answered first.
     run_id: Option<String>,
     /// Whether the server knows PEXPIRETIME, which came with Redis 7.0.
@@ -129,12 +130,19 @@ pub struct RedisSource {
 
 impl RedisSource {
     pub fn new(server: Server) -> RedisSource {
-        RedisSource { server, client: None, run_id: None, tells_expiry: false, keys: 16 }
+        RedisSource {
+            connection: Connection::to(&server, PATIENCE),
+            server,
+            run_id: None,
+            tells_expiry: false,
+            keys: 16,
+        }
     }
 
     /// A second client for the same server.
     pub fn duplicate(&self) -> RedisSource {
-        RedisSource { server: self.server.clone(), client: None, run_id: self.run_id.clone(), ..*self }
+        let connection = Connection::to(&self.server, PATIENCE);
+        RedisSource { server: self.server.clone(), connection, run_id: self.run_id.clone(), ..*self }
     }
 
     pub fn info(&mut self) -> Result<Info, SourceError> {
@@ -151,24 +159,18 @@ impl RedisSource {
 
     fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, SourceError> {
         // The server may have closed an idle connection. All commands sent here are safe to repeat.
-        if let Some(mut client) = self.client.take()
-            && let Ok(said) = client.ask_all(commands, replies)
-        {
-            self.client = Some(client);
+        if let Ok(said) = self.connection.if_open().and_then(|open| open.ask_all(0, commands, replies)) {
             return Ok(said);
         }
-        let mut client = self.connect()?;
-        let said = client.ask_all(commands, replies).map_err(|error| error.to_string())?;
-        self.client = Some(client);
-        Ok(said)
+        self.check_run_id().inspect_err(|_| self.connection.close())?;
+        Ok(self.connection.ask_all(0, commands, replies)?)
     }
 
-    fn connect(&mut self) -> Result<Client, SourceError> {
-        let mut client = self.server.client(PATIENCE)?;
-        let info = Info::parse(&client.ask(&["INFO", "server"])?.text());
+    fn check_run_id(&mut self) -> Result<(), SourceError> {
+        let info = Info::parse(&self.connection.run(0, &["INFO", "server"])?.text());
         let now = info.field("run_id");
         if self.run_id.get_or_insert_with(|| now.to_owned()) == now {
-            Ok(client)
+            Ok(())
         } else {
             Err(SourceError::Restarted)
         }
