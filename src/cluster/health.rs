@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 /// What a node answers until it knows which data it has.
-pub const STARTING: &str = "this node is starting";
+pub const STARTING: &str = dial::refusal::STARTING;
 
 /// A shorter delay of the process is no stall.
 const STALL_MIN_MS: u64 = 250;

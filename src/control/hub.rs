@@ -59,6 +59,8 @@ pub struct Hub {
     pub containing: Mutex<()>,
     /// Notified when the lost ranges may have changed.
     pub has_lost_ranges: Notify,
+    /// The archive is being read for some of them, and has not failed yet.
+    pub(crate) archive_may_heal: Cell<bool>,
     /// Notified after CONFIG SET.
     pub configured: Notify,
 }
@@ -127,6 +129,7 @@ impl Hub {
             shard_files: Mutex::default(),
             containing: Mutex::default(),
             has_lost_ranges: Notify::new(),
+            archive_may_heal: Cell::new(false),
             configured: Notify::new(),
         }
     }

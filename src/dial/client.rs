@@ -2,6 +2,7 @@
 
 pub use crate::decode::Reply;
 use crate::decode::{BadLine, Decoder, LINE_MAX_BYTES};
+use crate::refusal::Refusal;
 use crate::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -105,7 +106,9 @@ impl Client {
             sent => sent,
         };
         let read = |_| match self.read()? {
-            Reply::Error(why) if why.starts_with("ERR Protocol error") => Err(io::Error::other(why)),
+            Reply::Error(why) if matches!(Refusal::of(&why), Refusal::Protocol | Refusal::TooLong) => {
+                Err(io::Error::other(why))
+            }
             reply => Ok(reply),
         };
         let replies = (0..replies).map(read).collect::<io::Result<_>>()?;

@@ -4,12 +4,13 @@
 //! It knows Redis's protocol, but no command other than those that log in. From the bottom up: `decode` decodes
 //! replies, `trust` loads certificates, `session` is TLS without a socket, `stream` is a blocking connection, `client`
 //! sends commands over one, `access` has the command-line options that name a server, and `connection` connects to
-//! one again and again.
+//! one again and again. `refusal` tells the kinds of error replies apart.
 
 pub mod access;
 pub mod client;
 pub mod connection;
 pub mod decode;
+pub mod refusal;
 pub mod session;
 pub mod stream;
 pub mod trust;

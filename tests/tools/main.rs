@@ -5,6 +5,7 @@ mod bench;
 mod capture;
 mod check;
 mod docs;
+mod error_kinds;
 mod host;
 mod house;
 mod left_out;

@@ -38,16 +38,6 @@ pub(crate) const BULK: &str = "~";
 /// The most keys in one `get` or `swap`. etcd allows 128.
 pub(crate) const KEYS_AT_ONCE: usize = 100;
 
-/// Whether this error says that a node wants another password.
-pub(crate) fn is_login_refused(why: &str) -> bool {
-    why.contains("NOAUTH") || why.contains("WRONGPASS")
-}
-
-/// Whether the user lacks a right, so that a repeat would fail too.
-pub(crate) fn is_forbidden(why: &str) -> bool {
-    why.contains("NOPERM")
-}
-
 pub type Answer<'r, T> = Pin<Box<dyn Future<Output = io::Result<T>> + 'r>>;
 
 /// The store for the entries of one cluster.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const VOTERS: &str = "voters";
 
 /// How the error of a request begins when most voters do not answer.
-pub const NO_QUORUM: &str = "the registry has no quorum";
+pub const NO_QUORUM: &str = dial::refusal::NO_QUORUM;
 
 /// The members of the Raft group, by their ids there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

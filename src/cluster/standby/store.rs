@@ -8,8 +8,9 @@ use crate::entries::{CLUSTER, Entry, MAP, TABLE, Table, entries, from_json, map_
 use crate::first_use::describe_blocked;
 use crate::inventory::Inventory;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
-use crate::registry::{AnyRegistry, Found, NEW, is_forbidden};
+use crate::registry::{AnyRegistry, Found, NEW};
 use crate::voters::first_without_standbys;
+use dial::refusal::Refusal;
 use haypile_base::clock::now_ms;
 use haypile_base::limits::standby::STANDBYS_MAX;
 use serde::Serialize;
@@ -144,7 +145,7 @@ impl Store {
                 let next = change(&found, &map, epoch)?;
                 write(&*self.registry, before, &next, Some(Event::new(&self.by, what))).await.map(|()| next)
             })?;
-            if written.as_ref().err().is_none_or(|why| is_forbidden(why)) || tries == TRIES {
+            if written.as_ref().err().is_none_or(|why| Refusal::Forbidden.is_in(why)) || tries == TRIES {
                 return written;
             }
             tries += 1;

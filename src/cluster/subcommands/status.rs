@@ -8,17 +8,18 @@ use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::damage::{DamagedCopies, FINDINGS, Findings};
 use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown, to_json};
 use crate::first_use::blocked_numbers;
-use crate::health::{Health, STARTING};
+use crate::health::Health;
 use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, nodes_for};
 use crate::messages::{ClusterRequest, ClusterResponse};
-use crate::registry::{AnyRegistry, Found, is_login_refused};
+use crate::registry::{AnyRegistry, Found};
 use crate::standby;
 use crate::tolerance::Tolerances;
 use crate::voters::{awaited_upgrades, describe_drained, is_about_drain, lossy, slots_needing, votes};
 use dial::access::Server;
 use dial::client::Failure;
+use dial::refusal::Refusal;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Layout;
 use haypile_base::slot::set::{self, TableSlots};
@@ -78,7 +79,7 @@ fn ask_nodes(
         let reply = server.ask_once(ANSWER_WAIT, &["PING"]);
         // The built-in registry has taken this login, so the other nodes cannot log in where it is refused.
         if !registry.nodes().is_empty()
-            && matches!(&reply, Err(Failure::Refused(why)) if is_login_refused(why))
+            && matches!(&reply, Err(Failure::Refused(why)) if Refusal::of(why) == Refusal::Login)
         {
             all.locked_out.insert(id.clone());
         }
@@ -97,7 +98,7 @@ fn health_of(server: &Server) -> Result<Option<Health>, String> {
             ClusterResponse::Health(health) => Ok(Some(health)),
             _ => Err(format!("{server} answers something else")),
         },
-        Err(Failure::Refused(why)) if !why.starts_with("LOADING") && !why.ends_with(STARTING) => Ok(None),
+        Err(Failure::Refused(why)) if !Refusal::of(&why).is_transient() => Ok(None),
         Err(_) => Ok(Some(Health::default())),
     }
 }

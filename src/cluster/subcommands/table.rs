@@ -12,9 +12,10 @@ use crate::inventory::Inventory;
 use crate::layout;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
 use crate::orders::{spread, withdraw_moves};
-use crate::registry::{AnyRegistry, Found, is_forbidden};
+use crate::registry::{AnyRegistry, Found};
 use crate::tolerance::Tolerances;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use dial::refusal::Refusal;
 use haypile_base::clock::now_ms;
 use haypile_base::config::{Layout, parse_bytes};
 use haypile_base::disk_budget::TABLE_MIN_BYTES;
@@ -341,7 +342,8 @@ impl Tables {
                 let event = Event::new(&self.by, what.clone());
                 write(&*self.registry, before, &next(epoch, &map), Some(event)).await
             })?;
-            if written.as_ref().err().is_none_or(|why| is_forbidden(why)) || tries == CHANGE_TRIES {
+            if written.as_ref().err().is_none_or(|why| Refusal::Forbidden.is_in(why)) || tries == CHANGE_TRIES
+            {
                 return written;
             }
             tries += 1;

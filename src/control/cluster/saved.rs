@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use super::shared::saved_settings;
+use dial::refusal::NOT_JOINED;
 use haypile_base::limits::standby::WORK_WAIT;
 use haypile_base::slot::TableId;
 use haypile_cluster::backups::{Description, SavedTable, Settings};
@@ -14,8 +15,7 @@ use tokio::time::{Instant, sleep};
 
 pub fn describe(cluster: &Cluster) -> Result<Description, String> {
     let stored = cluster.stored.borrow();
-    let map =
-        stored.map.clone().filter(|_| cluster.is_ready.get()).ok_or("it has not joined its cluster yet")?;
+    let map = stored.map.clone().filter(|_| cluster.is_ready.get()).ok_or(NOT_JOINED)?;
     let (config, shared) = (cluster.cores.config(), saved_settings(cluster)?);
     let first = Table::of(&config, map.slots());
     let (mut tables, topology) = (SavedTable::all(&map, &first), map.topology());

@@ -33,6 +33,8 @@ pub struct FromArchive {
     /// One shard at a time.
     task: Option<JoinHandle<()>>,
     failures: Rc<RefCell<BTreeMap<ShardId, Failure>>>,
+    /// `heal` was called for a shard for which it has not failed.
+    pub may_heal: bool,
 }
 
 struct Failure {
@@ -42,9 +44,6 @@ struct Failure {
     /// How many damaged files the node had found by then. New damage does not wait.
     damaged_files: u64,
 }
-
-/// Stands in the reason while the archive may yet heal a shard.
-pub const BEING_READ: &str = "it is being read";
 
 impl FromArchive {
     /// Begins to heal a shard, if it is time. `why`: other nodes have not; it is returned with the archive's reason.
@@ -60,6 +59,7 @@ impl FromArchive {
             (self.failures.borrow_mut(), hub.cores.published.damage.lock().damaged_files);
         failures.retain(|_, failure| failure.damaged_files == damaged_files);
         let last = failures.get(&shard);
+        self.may_heal |= last.is_none();
         if last.is_none_or(|last| last.at.elapsed() > last.pause)
             && self.task.as_ref().is_none_or(JoinHandle::is_finished)
         {
@@ -77,7 +77,7 @@ impl FromArchive {
                 hub.has_lost_ranges.notify_one();
             }));
         }
-        format!("{why}; the archive: {}", last.map_or(BEING_READ, |last| &last.why))
+        format!("{why}; the archive: {}", last.map_or("it is being read", |last| &last.why))
     }
 }
 

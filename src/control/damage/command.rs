@@ -1,6 +1,5 @@
 //! HAYPILE-DAMAGE, which other nodes and the tools `scrub` and `salvage` send.
 
-use super::archive::BEING_READ;
 use super::compare::{self, Comparer};
 use super::{fetch, recopy, salvage};
 use crate::hub::Hub;
@@ -35,7 +34,7 @@ pub async fn answer(hub: Rc<Hub>, comparer: Rc<Comparer>, args: Vec<Bytes>) -> R
 fn status(hub: &Hub) -> Reply {
     let report = hub.cores.published.damage.get();
     let (scrub_done_bytes, scrub_bytes) = report.scrub.progress.unwrap_or_default();
-    let may_heal = report.why_unhealed.is_empty() || report.why_unhealed.contains(BEING_READ);
+    let may_heal = report.why_unhealed.is_empty() || hub.archive_may_heal.get();
     let status = serde_json::json!({
         "damaged_slots": set::count(&report.slots),
         "slots": set::shown_all(&report.slots),

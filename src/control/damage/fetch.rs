@@ -7,6 +7,7 @@ use super::shard::on_store;
 use crate::common::cores::Cores;
 use crate::common::snapshot::snapshot;
 use bytes::Bytes;
+use dial::refusal::Refusal;
 use haypile_base::invariant;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
@@ -89,7 +90,7 @@ impl Source {
         let words: Vec<&[u8]> = head.into_iter().map(str::as_bytes).chain(bounds).collect();
         let reply = timeout(REPLY_WAIT, self.0.ask(&words)).await.map_err(|_| "it does not answer")?;
         let items = match reply.map_err(|error| error.to_string())? {
-            Value::Error(why) if why.starts_with("NOAUTH") => {
+            Value::Error(why) if Refusal::of(&why) == Refusal::Login => {
                 return Err("it wants a password: set masterauth on this node".into());
             }
             Value::Error(why) => return Ok(Err(why)),

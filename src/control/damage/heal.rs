@@ -41,6 +41,7 @@ pub async fn run(hub: Rc<Hub>) {
                 }
             }
         }
+        hub.archive_may_heal.set(std::mem::take(&mut archive.may_heal));
         let why = Vec::from_iter(reasons).join("; ");
         if std::mem::replace(&mut cores.published.damage.lock().why_unhealed, why.clone()) != why
             && !why.is_empty()

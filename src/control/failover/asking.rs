@@ -2,6 +2,7 @@
 //! before it takes records. Both ask in the same way, so that no shard is given up for a copy that is then rejected.
 
 use crate::common::wire::Wire;
+use dial::refusal::Refusal;
 use haypile_base::config::Config;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::Peer;
@@ -135,7 +136,7 @@ impl Asker {
                 (node.own_address(&self.config)?, format!("db{}:{}", table.0, set::shown(slots)));
             let text = match node.ask(&["pkcluster", "info", "slot", which.as_str()]).await? {
                 // It has no such table, or a smaller one.
-                Err(why) if why == "ERR Invalid Argument" => continue,
+                Err(why) if Refusal::of(&why) == Refusal::InvalidArgument => continue,
                 said => said.map_err(io::Error::other)?,
             };
             for (slot, primary) in text.split("\r\n\r\n").filter_map(slot_and_primary) {
@@ -159,13 +160,10 @@ impl Asker {
         let words = ["HAYPILE-FOLLOW", protocol.as_str(), greeting.as_str(), "", TEMPORARY, RECOVERS];
         let mut greeted = node.ask(&words[..5]).await?;
         // The first releases know no further words.
-        if greeted
-            .as_ref()
-            .is_err_and(|why| why.starts_with("ERR syntax") || why.starts_with("ERR wrong number"))
-        {
+        if greeted.as_ref().is_err_and(|why| Refusal::of(why).is_of_arguments()) {
             greeted = node.ask(&words[..3]).await?;
         }
-        if recovers && greeted.as_ref().is_err_and(|why| why.starts_with("LOADING")) {
+        if recovers && greeted.as_ref().is_err_and(|why| Refusal::of(why) == Refusal::Loading) {
             greeted = node.ask(&words).await?;
         }
         greeted.map_err(io::Error::other)?;

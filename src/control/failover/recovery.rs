@@ -265,8 +265,8 @@ impl Recovery<'_> {
         let (mut offset, mut moved_at) = (self.cores.offset(), Instant::now());
         while !self.ahead(theirs).await.is_empty() {
             sleep(POLL_EVERY).await;
-            if let Some(why) = link.facts().last_error.filter(|why| why == HAS_FEWER) {
-                return Err(why);
+            if link.has_fewer() {
+                return Err(HAS_FEWER.into());
             }
             // A copy shows in the logs only at its end. The link has its own timeout.
             let is_copying = link.facts().link == LinkState::Sync;

@@ -31,7 +31,7 @@ use partition::Partition;
 use receive::{Pending, READ_MAX_BYTES, Received};
 use requests::{Queued, RewindRecords, ShardRequests};
 use side_messages::SideMessages;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -46,7 +46,6 @@ mod receive;
 mod requests;
 mod side_messages;
 
-/// Why the link of a primary that recovers records has refused a copy.
 pub(crate) const HAS_FEWER: &str = "it has fewer records than this node by now";
 
 /// The result of a task of this link.
@@ -95,6 +94,8 @@ pub(super) struct PrimaryLink {
     dropped: Arc<Dropped>,
     incomplete: Rc<IncompleteFile>,
     facts: Rc<RefCell<PrimaryLinkStatus>>,
+    /// See `Link::has_fewer`.
+    has_fewer: Rc<Cell<bool>>,
     machine: Lendable<Replica>,
     /// Reused buffer for actions of the machine.
     actions: Vec<Action>,
@@ -135,6 +136,7 @@ impl PrimaryLink {
     pub(super) fn new(
         context: LinkContext,
         facts: Rc<RefCell<PrimaryLinkStatus>>,
+        has_fewer: Rc<Cell<bool>>,
         slots: Option<TableSlots>,
         named: bool,
         primaries: Primaries,
@@ -157,6 +159,7 @@ impl PrimaryLink {
             machine: Lendable::new(Replica::new(settings)),
             actions: Vec::new(),
             facts,
+            has_fewer,
             ticket,
             answers,
             wire: None,

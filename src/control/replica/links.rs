@@ -9,7 +9,7 @@ use super::saved_offset::offset_at;
 use haypile_base::clock::steady_ms;
 use haypile_base::slot::set::TableSlots;
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -37,6 +37,7 @@ impl LinkTo {
 /// A handle to the task that replicates from a primary.
 pub struct Link {
     facts: Rc<RefCell<PrimaryLinkStatus>>,
+    has_fewer: Rc<Cell<bool>>,
     /// Dropping it tells the task to end.
     _stop: oneshot::Sender<()>,
     ended: JoinHandle<()>,
@@ -53,6 +54,11 @@ impl Link {
     pub fn lost_redis(&self) -> bool {
         let facts = self.facts.borrow();
         facts.is_redis && matches!(facts.link, status::Link::Connect | status::Link::Connecting)
+    }
+
+    /// Whether this node, which recovers records as a primary, has refused a copy that has fewer than itself.
+    pub(crate) fn has_fewer(&self) -> bool {
+        self.has_fewer.get()
     }
 
     pub fn facts(&self) -> PrimaryLinkStatus {
@@ -97,14 +103,15 @@ impl Links {
         };
         let facts = Rc::new(RefCell::new(facts));
         let (stop, stopped) = oneshot::channel();
-        let (context, shown) = (self.0.clone(), facts.clone());
+        let has_fewer = Rc::<Cell<bool>>::default();
+        let (context, shown, noted) = (self.0.clone(), facts.clone(), has_fewer.clone());
         let ended = tokio::task::spawn_local(async move {
             if let Some(before) = before {
                 before.stop().await;
             }
-            PrimaryLink::new(context, shown, slots, named, primaries).run(stopped, discard).await;
+            PrimaryLink::new(context, shown, noted, slots, named, primaries).run(stopped, discard).await;
         });
-        Link { facts, _stop: stop, ended }
+        Link { facts, has_fewer, _stop: stop, ended }
     }
 
     pub fn incomplete(&self) -> &IncompleteFile {

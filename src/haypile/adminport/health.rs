@@ -3,11 +3,11 @@
 use super::disks::DiskFigures;
 use super::node::Node;
 pub use super::tolerance::is_silent;
+use dial::refusal::Refusal;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_cluster::damage::{DamagedCopies, Findings};
 use haypile_cluster::map::{Map, nodes_for};
 use haypile_cluster::overview::{Overview, SeenNode};
-use haypile_cluster::registry::NO_QUORUM;
 use haypile_cluster::standby::Lag;
 use haypile_engine::scheduler::damage::DamageReport;
 use haypile_replication::archive::status::Activity;
@@ -114,7 +114,7 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     for seen in &silent {
         let left = left.remove(&*seen.id).unwrap_or_default();
         let mut problem = Problem { for_ms: age(seen), ..of_silent(seen, &left) };
-        if left.replaced > 0 && overview.read_error.as_ref().is_some_and(|why| why.starts_with(NO_QUORUM)) {
+        if left.replaced > 0 && overview.read_error.as_ref().is_some_and(|why| Refusal::NoQuorum.is_in(why)) {
             problem.doing = "Its slots get no new primary until the registry has a quorum.".into();
         }
         problems.push(problem);

@@ -1,9 +1,9 @@
 //! How many nodes and racks of the cluster may fail now, as this node sees it, for the metrics and the console.
 
 use super::page::{Kind, Page};
+use dial::refusal::Refusal;
 use haypile_cluster::member::LEASE_GRANT_MS;
 use haypile_cluster::overview::{Overview, SeenNode};
-use haypile_cluster::registry::NO_QUORUM;
 use haypile_cluster::tolerance::{Tolerance, Tolerances};
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ pub fn of(overview: &Overview, now_ms: u64) -> Option<Tolerances> {
         report.is_some_and(|report| report.impairment().is_some())
     };
     let all = Tolerances::with_impaired(&overview.found, overview.map.as_ref()?, is_up, is_impaired).ok()?;
-    let is_lost = |why: &String| why.starts_with(NO_QUORUM) || overview.found.is_empty();
+    let is_lost = |why: &String| Refusal::NoQuorum.is_in(why) || overview.found.is_empty();
     Some(if overview.read_error.as_ref().is_some_and(is_lost) { all.without_quorum() } else { all })
 }
 

@@ -6,6 +6,7 @@ use super::nodes::{Failure, login_like};
 use super::repository::{Repository, print_stuck};
 use super::writing::Writing;
 use dial::access::{Access, Server};
+use dial::refusal::Refusal;
 use haypile_base::limits::cluster_backup::{IDLE_MAX, STALL_MAX};
 use haypile_base::util::progress::{Progress, size};
 use haypile_cluster::backups::{Job, Kind, Lock, Status};
@@ -18,8 +19,6 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
-/// What a node answers until it has taken up its roles.
-const STARTING: &str = "it has not joined its cluster yet";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -90,7 +89,7 @@ fn await_start(servers: &[Server]) -> Result<Cutter, String> {
     loop {
         let seeds = servers.iter().map(ToString::to_string).collect();
         match Cutter::new(login_like(servers[0].clone()), Some(Kind::Backups), seeds) {
-            Err(why) if why.contains(STARTING) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
+            Err(why) if Refusal::Starting.is_in(&why) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
             cutter => return cutter,
         }
     }

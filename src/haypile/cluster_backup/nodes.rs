@@ -5,6 +5,7 @@ use bytes::Bytes;
 use dial::access::Server;
 use dial::client::{Reply, encode};
 use dial::connection::Connection;
+use dial::refusal::Refusal;
 use haypile_base::limits::cluster_backup::IDLE_MAX;
 use haypile_base::slot::assignment::Peer;
 use haypile_cluster::entries::{from_json, to_json};
@@ -98,7 +99,7 @@ impl Node {
                 }
                 _ => Err(self.unexpected()),
             },
-            Some(Reply::Error(why)) if why == "ERR syntax error" || why.starts_with("ERR wrong number") => {
+            Some(Reply::Error(why)) if Refusal::of(&why).is_of_arguments() => {
                 Err(self.failed("it has an earlier version, which knows no backups of a whole cluster"))
             }
             Some(Reply::Error(why)) => Err(self.failed(why.trim_start_matches("ERR "))),

@@ -8,6 +8,7 @@ use super::Resume;
 use super::commands::{Command, Commands, Input, StreamPosition, StreamRequest};
 use super::rdb::{self, Key, Tokenizer, readable};
 use super::unsupported::Unsupported;
+use dial::refusal::Refusal;
 use haypile_base::limits::REDIS_LINE_MAX_BYTES;
 use haypile_base::resp::encode;
 use haypile_base::resp::number::parse_i64;
@@ -311,7 +312,9 @@ impl Machine {
             }
             Greeting::Ping if !line.starts_with('+') && !wants_login(line) => return failed("PING"),
             Greeting::Ping if self.login.password.is_some() => Greeting::Auth,
-            Greeting::Auth if line.starts_with("-LOADING") => return failed("AUTH"),
+            Greeting::Auth if Refusal::of_encoded(line.as_bytes()) == Some(Refusal::Loading) => {
+                return failed("AUTH");
+            }
             Greeting::Auth if !line.starts_with('+') => return Err(Failure::Login(line.to_owned())),
             Greeting::Ping | Greeting::Auth => Greeting::Port,
             // An older primary answers with an error and works without these options.
@@ -447,5 +450,5 @@ fn send(words: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 fn wants_login(line: &str) -> bool {
-    ["-NOAUTH", "-NOPERM", "-ERR operation not permitted"].iter().any(|error| line.starts_with(error))
+    matches!(Refusal::of_encoded(line.as_bytes()), Some(Refusal::Login | Refusal::Forbidden))
 }

@@ -8,12 +8,23 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 /// Terms and indexes are counted on from those of other members, so they must leave room for that.
 const NUMBERS_END: u64 = 1 << 62;
 
-pub const AHEAD: &str = "this node has applied entries of the registry that the leader's log lacks, as most voters have gone \
-                         back in time: stop all nodes, run `haypile cluster rescue-registry` with the data directory of \
-                         only one that says this, and start that one first";
+/// Why a member refuses a request.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    #[error("no member of the registry sends such a request")]
+    Malformed,
+    #[error("the registry has been rescued, and the sender's log is from before that")]
+    Superseded,
+    #[error(
+        "this node has applied entries of the registry that the leader's log lacks, as most voters have gone back in \
+         time: stop all nodes, run `haypile cluster rescue-registry` with the data directory of only one that says \
+         this, and start that one first"
+    )]
+    Ahead,
+}
 
 /// `own` is this member's id, and `applied` the last entry that it has applied.
-pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId>) -> Result<(), &'static str> {
+pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId>) -> Result<(), Unfit> {
     let (vote, ids, is_sound): (&Vote, Vec<LogId>, bool) = match ask {
         RegistryRequest::Vote(_, request) => (&request.vote, Vec::new(), true),
         RegistryRequest::Append(_, request) => {
@@ -26,19 +37,19 @@ pub fn request(ask: &RegistryRequest, own: Id, applied: Option<LogId>) -> Result
     };
     let is_huge = |id: &LogId| id.index.max(id.leader_id.term) >= NUMBERS_END;
     if !is_sound || !vote_fits(vote) || vote.leader_id.node_id == own || ids.iter().any(is_huge) {
-        return Err("no member of the registry sends such a request");
+        return Err(Unfit::Malformed);
     }
     let furthest = match ask {
         RegistryRequest::Vote(_, request) => request.last_log_id,
         _ => ids.iter().copied().max_by_key(|id| id.index),
     };
     if generation::is_superseded(furthest, vote) {
-        return Err("the registry has been rescued, and the sender's log is from before that");
+        return Err(Unfit::Superseded);
     }
     // A leader lacks committed entries if most voters have gone back in time. Its commit index would move this one
     // backwards.
     if applied.is_some_and(|applied| ids.iter().any(|id| *id > applied && id.index <= applied.index)) {
-        return Err(AHEAD);
+        return Err(Unfit::Ahead);
     }
     Ok(())
 }

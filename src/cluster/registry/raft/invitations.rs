@@ -3,8 +3,9 @@
 //! Once the cluster has left the addresses that such nodes know, they could not find it, and would form a second one.
 
 use super::links::Links;
-use super::{ANOTHER_CLUSTER, Invitation, RegistryRequest, RegistryUrl};
+use super::{Invitation, RegistryRequest, RegistryUrl};
 use crate::registry::voters::ChosenBy;
+use dial::refusal::Refusal;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -27,7 +28,7 @@ pub async fn send(url: &RegistryUrl, links: &Arc<Links>) {
                 sent.spawn(async move {
                     // Often nothing is there.
                     let error = timeout(EVERY, links.ask_soon(&server, ask)).await.ok()?.err()?;
-                    error.to_string().contains(ANOTHER_CLUSTER).then_some(server)
+                    Refusal::OtherCluster.is_in(&error.to_string()).then_some(server)
                 });
             }
         }

@@ -1,6 +1,7 @@
 //! This node as a member of the registry's Raft group. It answers the other members and the registry's
 //! clients.
 
+use super::checks::Unfit;
 use super::links::{Links, Network};
 use super::restart::{self, Candidates};
 use super::state::Snapshot;
@@ -199,7 +200,7 @@ impl Member {
             "a second cluster of this name runs at {strangers}: stop those nodes, or take them out of `cluster`"
         );
         let trouble = locked(&self.trouble).clone();
-        let ahead = self.is_ahead().then(|| checks::AHEAD.to_owned());
+        let ahead = self.is_ahead().then(|| Unfit::Ahead.to_string());
         trouble.into_iter().chain(ahead).chain((!strangers.is_empty()).then_some(second)).collect()
     }
 
@@ -229,18 +230,18 @@ impl Member {
         }
         let applied = self.store.applied().last;
         let checked = checks::request(ask, self.id, applied);
-        if checked == Err(checks::AHEAD) && !self.is_ahead() {
+        if checked == Err(Unfit::Ahead) && !self.is_ahead() {
             *locked(&self.ahead_at) = applied;
-            tracing::error!(why = checks::AHEAD, "this node refuses the registry's leader");
+            tracing::error!(why = %Unfit::Ahead, "this node refuses the registry's leader");
         }
         // Once that leader's log has grown past this one, its snapshot no longer shows what it lacks.
         if let RegistryRequest::Install(_, _, meta, _) = ask
             && self.is_ahead()
             && generation::of_log(meta.last_log_id) <= generation::of_log(applied)
         {
-            return Err(checks::AHEAD.into());
+            return Err(Unfit::Ahead.to_string());
         }
-        Ok(checked?)
+        checked.map_err(|unfit| unfit.to_string())
     }
 
     pub async fn respond(&self, ask: RegistryRequest) -> Result<RegistryResponse, String> {

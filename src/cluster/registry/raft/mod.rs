@@ -19,6 +19,7 @@ mod types;
 use super::content::{Content, Swap};
 use super::voters::{ChosenBy, VOTERS, VoterChange, Voters};
 use super::{Answer, Found, Registry, servers_and_name};
+use dial::refusal::{OTHER_CLUSTER, Refusal};
 use haypile_base::config::Config;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
@@ -49,7 +50,6 @@ const LEADER_PAUSE: Duration = Duration::from_millis(100);
 const OTHERS_ASKED_MAX: usize = 8;
 
 const UNEXPECTED: &str = "the registry answers something else";
-const ANOTHER_CLUSTER: &str = "it is in another cluster of this name";
 
 /// The argument of HAYPILE-REGISTRY.
 #[derive(Serialize, Deserialize)]
@@ -250,7 +250,7 @@ impl RaftRegistry {
         loop {
             self.find_leader(until.max(Instant::now() + ANSWER_WAIT)).await?;
             match self.ask_leader(&ask).await {
-                Err(why) if Instant::now() < until && !super::is_forbidden(&why.to_string()) => {
+                Err(why) if Instant::now() < until && !Refusal::Forbidden.is_in(&why.to_string()) => {
                     sleep(LEADER_PAUSE).await
                 }
                 response => return response,
@@ -334,7 +334,7 @@ impl Registry for RaftRegistry {
         Box::pin(async {
             let response = match self.ask(RegistryRequest::Get(keys.to_vec())).await {
                 // A leader of an earlier version returns all entries for a read.
-                Err(error) if error.to_string().contains("unknown variant") => {
+                Err(error) if Refusal::UnknownRequest.is_in(&error.to_string()) => {
                     self.ask(RegistryRequest::Read).await
                 }
                 response => response,
@@ -381,7 +381,7 @@ impl Registry for RaftRegistry {
             }
             let own_id = self.url.known().cluster_id.clone();
             let response = match (cluster_id, own_id) {
-                (Some(id), Some(own)) if id != own => return Err(io::Error::other(ANOTHER_CLUSTER)),
+                (Some(id), Some(own)) if id != own => return Err(io::Error::other(OTHER_CLUSTER)),
                 // This may be a second registry, which has only just formed.
                 (Some(_), None) if ask.is_for_leader() => RegistryResponse::LedBy(None),
                 _ => member.respond(ask).await.map_err(io::Error::other)?,

@@ -5,8 +5,8 @@
 use super::links::{Links, Moved};
 use super::types::LogId;
 use super::{Id, LEADER_PAUSE, NodeFacts, RegistryRequest, RegistryResponse};
-use crate::registry::is_login_refused;
 use crate::registry::voters::{NO_QUORUM, Voters};
+use dial::refusal::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Search {
                 self.heard.values().filter_map(|of| Some(&**of.as_ref().err()?)).collect();
             return match failed.is_empty() {
                 true => "the nodes that keep the registry have no leader yet".to_owned(),
-                false if failed.iter().any(|why| is_login_refused(why)) => format!(
+                false if failed.iter().any(|why| Refusal::Login.is_in(why)) => format!(
                     "the nodes refuse the login (-a or HAYPILE_PASSWORD for a tool, masterauth for a node): {}",
                     failed.join("; ")
                 ),
@@ -157,8 +157,8 @@ async fn probe(links: &Arc<Links>, server: &str) -> io::Result<Said> {
     let leader = match links.ask_soon(server, RegistryRequest::KeepAlive(String::new())).await {
         Ok(RegistryResponse::LedBy(leader)) => leader,
         Ok(_) => return Ok(Said::Leads),
-        // Earlier versions pass on the words of the Raft library.
-        Err(error) if error.to_string().contains("not enough for a quorum") => None,
+        // Only earlier versions fail then.
+        Err(error) if Refusal::NoQuorum.is_in(&error.to_string()) => None,
         Err(error) => return Err(error),
     };
     match links.ask_soon(server, RegistryRequest::Who).await? {

@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
+use dial::refusal::Refusal;
 use haypile_base::clock::boot_ms;
 use haypile_base::limits::hot_keys::{CONSOLE_RECORDING_MS, NODE_WAIT};
 use haypile_base::metrics::ranking::Rankings;
@@ -56,7 +57,9 @@ async fn of_node(cluster: &Cluster, id: &str, duration_ms: u64) -> Result<Rankin
         let mut there = cluster.connect(id, &*cluster.peer(id).await?).await?;
         match there.ask(&["HAYPILE-TOP", "NODE", &duration_ms.to_string()]).await {
             Ok(Ok(json)) => serde_json::from_str(&json).map_err(|error| format!("its answer: {error}")),
-            Ok(Err(why)) if why.starts_with("ERR unknown command") => Err("it has an earlier version".into()),
+            Ok(Err(why)) if Refusal::of(&why) == Refusal::UnknownCommand => {
+                Err("it has an earlier version".into())
+            }
             Ok(Err(why)) => Err(why),
             Err(error) => Err(error.to_string()),
         }

@@ -21,7 +21,29 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-const UNCONFIRMED: &str = "the registry has not confirmed the change";
+/// Why a change is not known to be in the registry.
+enum Unwritten {
+    Refused(ClientError),
+    /// It may be there.
+    Unconfirmed(String),
+}
+
+impl From<ClientError> for Unwritten {
+    fn from(error: ClientError) -> Unwritten {
+        Unwritten::Refused(error)
+    }
+}
+
+impl From<Unwritten> for ClientError {
+    fn from(unwritten: Unwritten) -> ClientError {
+        match unwritten {
+            Unwritten::Refused(error) => error,
+            Unwritten::Unconfirmed(why) => error(format!(
+                "the registry has not confirmed the change, which takes effect on all nodes or on none: {why}"
+            )),
+        }
+    }
+}
 
 pub fn error(why: impl AsRef<str>) -> ClientError {
     ClientError::new(format!("ERR {}", why.as_ref().replace(['\r', '\n'], " ")))
@@ -63,12 +85,12 @@ pub async fn run(
     let changed = change_shared(cluster, &change, by).await;
     match &changed {
         Ok(_) => record(""),
-        Err(ClientError(why)) if why.contains(UNCONFIRMED) => record(", perhaps without effect"),
-        Err(_) => {}
+        Err(Unwritten::Unconfirmed(_)) => record(", perhaps without effect"),
+        Err(Unwritten::Refused(_)) => {}
     }
     let reply = match changed {
         Ok(reply) => finish(cluster, &change).await.map(|()| reply),
-        failed => failed,
+        Err(unwritten) => Err(unwritten.into()),
     };
     // Also if nothing was written: the client relies on what this node has, which may still be on its way to
     // the others.
@@ -132,7 +154,7 @@ fn is_repeated_at_start(change: &Change) -> bool {
     }
 }
 
-async fn change_shared(cluster: &Rc<Cluster>, change: &Change, by: u64) -> Result<Reply, ClientError> {
+async fn change_shared(cluster: &Rc<Cluster>, change: &Change, by: u64) -> Result<Reply, Unwritten> {
     let (shared, known) = (&cluster.shared, cluster.shared.state());
     let plan_on = async |state: Arc<State>| {
         let (change, config) = (change.clone(), cluster.cores.config());
@@ -168,7 +190,7 @@ async fn write(
     cluster: &Rc<Cluster>,
     by: u64,
     plan_on: impl AsyncFn(Arc<State>) -> Result<Plan, ClientError>,
-) -> Result<Reply, ClientError> {
+) -> Result<Reply, Unwritten> {
     let (shared, until) = (&cluster.shared, Instant::now() + SHARED_CHANGE_WAIT);
     let writing = timeout_at(until, shared.writing.lock()).await;
     let _writing = writing.map_err(|_| refused("earlier changes still wait for it".into()))?;
@@ -184,9 +206,7 @@ async fn write(
         shared.by.set(by);
         let written = sync::write(cluster, &newest, next).await;
         shared.by.set(0);
-        let unknown =
-            |why| error(format!("{UNCONFIRMED}, which takes effect on all nodes or on none: {why}"));
-        if written.map_err(unknown)? {
+        if written.map_err(Unwritten::Unconfirmed)? {
             return Ok(reply);
         }
         sync::pause(until).await.map_err(refused)?;

@@ -2,6 +2,7 @@
 
 use super::apply::add_script;
 use crate::cluster::Cluster;
+use dial::refusal::Refusal;
 use haypile_base::clock::boot_ms;
 use haypile_base::limits::{SHARED_NODE_WAIT, SHARED_SILENT_NODE_WAIT};
 use haypile_base::slot::assignment::Peer;
@@ -20,8 +21,6 @@ use tokio::time::{sleep, timeout};
 /// How often a node is sent the values that it lacks. Its own state may change in between.
 const TRIES: usize = 4;
 const CONNECT_AGAIN: Duration = Duration::from_millis(100);
-/// How a node of an earlier version answers the requests.
-const UNKNOWN_REQUEST: &str = "wrong number of arguments";
 
 /// Another node.
 struct Other {
@@ -58,7 +57,8 @@ impl Other {
         };
         match timeout(wait, exchange).await {
             Ok(Some(Ok(said))) => from_json("its answer", said.as_bytes()).map(Some),
-            Ok(Some(Err(why))) if why.contains(UNKNOWN_REQUEST) => Ok(None),
+            // How a node of an earlier version answers the requests.
+            Ok(Some(Err(why))) if Refusal::of(&why) == Refusal::Arity => Ok(None),
             Ok(Some(Err(why))) => Err(why.strip_prefix("ERR ").unwrap_or(&why).to_owned()),
             Err(_) if self.is_heard() => Err("it does not answer".into()),
             Ok(None) | Err(_) => Ok(None),

@@ -5,6 +5,7 @@ use super::reader::SlotDigest;
 use crate::common::cores::Cores;
 use crate::primary::replica_list;
 use crate::primary::replicas::Replicas;
+use dial::refusal::Refusal;
 use haypile_base::limits::compare::SILENCE;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::{self, TableSlots};
@@ -91,7 +92,9 @@ impl OtherCopy {
         let words = ["HAYPILE-DAMAGE", "COMPARE", &to_json(request)];
         let response = match self.connection.as_mut().ok()?.ask_within(SILENCE, &words).await {
             Ok(Ok(text)) => from_json("its answer", text.as_bytes()),
-            Ok(Err(why)) if why.starts_with("ERR unknown command") => Err("it has an earlier version".into()),
+            Ok(Err(why)) if Refusal::of(&why) == Refusal::UnknownCommand => {
+                Err("it has an earlier version".into())
+            }
             Ok(Err(why)) => Err(why),
             Err(error) => Err(error.to_string()),
         };

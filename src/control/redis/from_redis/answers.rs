@@ -2,7 +2,7 @@
 //! on.
 
 use super::sink::Sent;
-use haypile_base::error::ClientError;
+use dial::refusal::{Refusal, is_returned_by_script};
 use haypile_base::invariant;
 use haypile_replication::from_redis::commands::StreamPosition;
 use haypile_replication::from_redis::rdb::{ValuePart, readable};
@@ -55,7 +55,9 @@ impl<'f> Answers<'f> {
         let is_script = matches!(&sent, Sent::Command { name, .. } if is_script(name));
         match (
             sent,
-            reply.or_else(|error| if is_script && is_returned(&error) { Ok(()) } else { Err(error) }),
+            reply.or_else(
+                |error| if is_script && is_returned_by_script(&error) { Ok(()) } else { Err(error) },
+            ),
         ) {
             (Sent::Must(_) | Sent::Library | Sent::Queued { .. }, Ok(())) => {}
             (Sent::Key { share, .. }, Ok(())) => self.keys += u64::from(share != ValuePart::More),
@@ -85,11 +87,11 @@ impl<'f> Answers<'f> {
         // An error within a transaction or script leaves its other writes in place.
         let is_program = ["exec", "eval", "evalsha", "fcall"].iter().any(|of| name.eq_ignore_ascii_case(of));
         let not_queued = self.not_queued.take();
-        self.overtaken |= is_program && not_queued.is_none() && error != ClientError::DISK_FULL.0;
+        self.overtaken |= is_program && not_queued.is_none() && Refusal::of(&error) != Refusal::DiskFull;
         let (name, error) = not_queued.unwrap_or((name, error));
-        self.not_applied.get_or_insert_with(|| match error == ClientError::DISK_FULL.0 {
-            true => NotApplied::DiskFull,
-            false => NotApplied::Refused(format!("{} was refused: {error}", name.to_ascii_uppercase())),
+        self.not_applied.get_or_insert_with(|| match Refusal::of(&error) {
+            Refusal::DiskFull => NotApplied::DiskFull,
+            _ => NotApplied::Refused(format!("{} was refused: {error}", name.to_ascii_uppercase())),
         });
     }
 
@@ -126,31 +128,4 @@ impl<'f> Answers<'f> {
 
 fn is_script(name: &str) -> bool {
     name.eq_ignore_ascii_case("eval") || name.eq_ignore_ascii_case("evalsha")
-}
-
-/// Whether a script has run to its end and returned this error, as it did on a Redis that replicates scripts verbatim.
-/// An error that was raised names its place in the script. If in doubt, an error is this server's.
-fn is_returned(error: &str) -> bool {
-    const OWN_CODES: [&str; 14] = [
-        "BUSY",
-        "CLUSTERDOWN",
-        "CROSSSLOT",
-        "ERR",
-        "EXECABORT",
-        "IOERR",
-        "LOADING",
-        "MISCONF",
-        "NOPERM",
-        "NOREPLICAS",
-        "NOSCRIPT",
-        "OOM",
-        "READONLY",
-        "WRONGTYPE",
-    ];
-    let (code, text) = error.split_once(' ').unwrap_or((error, ""));
-    // `redis.error_reply` puts ERR in front of a single word.
-    let is_word = code == "ERR" && !text.contains(' ');
-    (is_word || !OWN_CODES.contains(&code))
-        && !error.contains(" script: ")
-        && error != ClientError::DISK_FULL.0
 }

@@ -20,6 +20,7 @@ pub use resume_file::SavedResume;
 use self::own_data::RedisTerms;
 use crate::common::connections::connect_here;
 use crate::common::cores::Cores;
+use dial::refusal::Refusal;
 use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::limits;
@@ -59,7 +60,7 @@ pub async fn is_at(config: &Config, host: &str, port: u16) -> bool {
 
 /// Whether this is a Redis's answer to a command of haypile's own.
 pub fn is_unknown(why: &str) -> bool {
-    why.starts_with("ERR unknown command")
+    Refusal::of(why) == Refusal::UnknownCommand
 }
 
 /// A Redis primary that this node replicates from.

@@ -4,6 +4,7 @@
 //! The probe sends commands without their arguments. Redis refuses those as either unknown or incomplete,
 //! before it asks for a password.
 
+use dial::refusal::Refusal;
 use haypile_base::limits::REDIS_LINE_MAX_BYTES;
 use haypile_commands::types::dump::Reader;
 use haypile_io::peer::client::{Client, Value};
@@ -37,14 +38,14 @@ pub async fn reader(peer: &RedisPeer, from: &str, encrypted: bool) -> Reader {
 async fn ask(host: &str, port: u16, encrypted: bool) -> io::Result<Option<Reader>> {
     let mut client = Client::new(Socket::connect(host, port, encrypted).await?, REDIS_LINE_MAX_BYTES);
     // With a tunnel in between, that port may be this node's own. No Redis knows this command.
-    if !matches!(client.ask(&["PKSETEXAT"]).await?, Value::Error(why) if why.starts_with("ERR unknown command"))
+    if !matches!(client.ask(&["PKSETEXAT"]).await?, Value::Error(why) if Refusal::of(&why) == Refusal::UnknownCommand)
     {
         return Err(io::Error::other("another server answers at its port"));
     }
     for (command, reader) in SIGNS {
         match client.ask(&[command]).await? {
-            Value::Error(why) if why.starts_with("ERR wrong number of arguments") => return Ok(Some(reader)),
-            Value::Error(why) if why.starts_with("ERR unknown command") => {}
+            Value::Error(why) if Refusal::of(&why) == Refusal::Arity => return Ok(Some(reader)),
+            Value::Error(why) if Refusal::of(&why) == Refusal::UnknownCommand => {}
             Value::Error(why) => return Err(io::Error::other(why)),
             _ => return Err(io::Error::other("it does not answer like a Redis")),
         }

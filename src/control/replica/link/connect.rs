@@ -4,6 +4,7 @@ use crate::common::cores::Cores;
 use crate::common::earlier_releases::end_automatic_paging;
 use crate::common::whole_values::end_automatic_patching;
 use crate::redis::from_redis;
+use dial::refusal::Refusal;
 use haypile_io::peer::PeerNode;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::PROTOCOL;
@@ -55,11 +56,11 @@ pub(super) async fn request_replication(
         &["pages", "patches", "runs", KEEPS_UNPREPARED]
     };
     let mut said = primary.ask(&[&words[..], newer].concat()).await?;
-    if said.as_ref().is_err_and(|why| why == "ERR syntax error") {
+    if said.as_ref().is_err_and(|why| Refusal::of(why) == Refusal::Syntax) {
         // The first versions with extras refuse those that they do not know.
         said = primary.ask(&words).await?;
     }
-    if said.as_ref().is_err_and(|why| why.starts_with("ERR wrong number of arguments")) {
+    if said.as_ref().is_err_and(|why| Refusal::of(why) == Refusal::Arity) {
         // A node of an older release uses the connection's address, and supports no extras.
         said = primary.ask(&words[..3]).await?;
     }

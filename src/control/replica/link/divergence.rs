@@ -186,6 +186,7 @@ impl PrimaryLink {
         if self.cores.published.is_loading() {
             let here: Positions = self.cores.positions().await.into_iter().collect();
             if slots.iter().any(|at| at.index < here.get((at.table, at.slot)).index) {
+                self.has_fewer.set(true);
                 return Err(HAS_FEWER.into());
             }
         }

@@ -18,6 +18,7 @@ use crate::conn::links::{GARBLED, Purpose, login};
 use crate::conn::post::Post;
 use bytes::{Bytes, BytesMut};
 use dial::decode::{NoReply, ReplyEnds};
+use dial::refusal::{Refusal, redirection};
 use haypile_base::clock::Moment;
 use haypile_base::config::Config;
 use haypile_base::resp::encode::{self, Protocol};
@@ -26,7 +27,6 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::{invariant, limits};
-use haypile_engine::routing::access::AWAITS_FENCE;
 use haypile_engine::scheduler::messages::OwnedCall;
 use haypile_engine::scheduler::published::Published;
 use rustc_hash::FxHashMap;
@@ -267,9 +267,8 @@ impl Link {
 
     /// Whether the other node says that it has the slot itself, but cannot serve it at the moment.
     fn comes_back(&self, reply: &[u8]) -> bool {
-        let Some(error) = reply.strip_prefix(b"-") else { return false };
-        let is_there =
-            error.starts_with(AWAITS_FENCE.0.as_bytes()) || moved_to(reply).is_some_and(|to| to == self.peer);
+        let is_there = Refusal::of_encoded(reply) == Some(Refusal::AwaitsFence)
+            || moved_to(reply).is_some_and(|to| to == self.peer);
         self.is_ordered && !self.is_fencing && is_there
     }
 
@@ -602,7 +601,7 @@ impl Forwarding {
 /// The reply to an EXEC, with the error for a command that the other node has refused to queue. The client
 /// was told that the command is queued, so it learns the reason only now.
 fn with_refusal(reply: Bytes, refusal: Option<Bytes>) -> Bytes {
-    match refusal.filter(|_| reply.starts_with(b"-EXECABORT ")) {
+    match refusal.filter(|_| Refusal::of_encoded(&reply) == Some(Refusal::Aborted)) {
         Some(refusal) if is_not_served(&refusal) => refusal,
         Some(refusal) => {
             let why = refusal.strip_prefix(b"-ERR ").unwrap_or(&refusal[1..]);
@@ -614,14 +613,13 @@ fn with_refusal(reply: Bytes, refusal: Option<Bytes>) -> Bytes {
 
 /// Whether a node answers that it has not run a command, because it does not serve the slot.
 pub(super) fn is_not_served(reply: &[u8]) -> bool {
-    reply.starts_with(b"-MOVED ") || reply.starts_with(b"-ERR Partition not found")
+    Refusal::of_encoded(reply).is_some_and(Refusal::is_not_served)
 }
 
 /// The node that a MOVED error names.
 pub fn moved_to(reply: &[u8]) -> Option<Arc<Peer>> {
-    let text = std::str::from_utf8(reply.strip_prefix(b"-MOVED ")?).ok()?;
-    let (_, peer) = text.trim_end().split_once(' ')?;
-    Peer::parse(peer).map(Arc::new)
+    Refusal::of_encoded(reply).filter(|refusal| *refusal == Refusal::Moved)?;
+    Peer::parse(redirection(std::str::from_utf8(&reply[1..]).ok()?)?).map(Arc::new)
 }
 
 #[cfg(test)]

@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 /// A node that keeps a blocking command for longer has not refused it, but has let it wait.
 const REFUSAL_MS: u64 = 500;
-pub(crate) const NO_ANSWER: &str = "it does not answer";
 
 /// The reply of a forwarded block, as if it had run here. `skipped`: see `ForwardedWork::Block`.
 fn reply_of_block(reply: Reply, skipped: &[usize]) -> Reply {
@@ -114,14 +113,14 @@ impl Forwarder<'_> {
         &mut self,
         mut forwarded: Forwarded,
         LostLink { peer, was_connected, .. }: &LostLink,
-        why: &str,
+        is_silent: bool,
         written: &mut BTreeSet<(u64, Option<Slot>)>,
     ) -> Outcome {
         if self.close_if_left(&forwarded) {
             return Outcome::UnderWay;
         }
         // Each try at a node that does not answer takes long, and must not lead to more tries there.
-        let failure_ms = match *was_connected && why != NO_ANSWER || self.has_left(&forwarded.work, peer) {
+        let failure_ms = match *was_connected && !is_silent || self.has_left(&forwarded.work, peer) {
             true => REFUSAL_MS,
             false => 2 * limits::FORWARD_SILENCE.as_millis() as u64 + limits::FORWARD_WAIT_MS,
         };
@@ -134,7 +133,7 @@ impl Forwarder<'_> {
         if is_optional {
             self.answer_forwarded(&forwarded, Reply::Ready(Bytes::from_static(b":0\r\n")))
         } else if *was_connected && written.contains(&target) {
-            if why == NO_ANSWER && !self.has_left(&forwarded.work, peer) {
+            if is_silent && !self.has_left(&forwarded.work, peer) {
                 self.connections.note_waited_in_vain(forwarded.ticket);
             }
             let error =

@@ -4,6 +4,7 @@ use super::judge::Judge;
 use crate::conn::state::assigning::Assigning;
 use crate::request::node::Node;
 use crate::request::session::Session;
+use dial::refusal::{Refusal, redirection};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::args::Args;
@@ -117,12 +118,12 @@ pub(crate) fn first_slot(context: &Context, call: &Call<'_>) -> Option<Slot> {
 /// them from now on, until a fence arrives. Otherwise this node lacks the slot and refuses its commands anyway, so
 /// the link waits for a fence only once this node gains slots.
 pub(crate) fn note_refused(session: &mut Session, map: &SlotMap, error: &ClientError) {
-    let is_retried = error.0.starts_with("MOVED ") || error.0.starts_with("ERR Partition not found");
+    let is_retried = Refusal::of(&error.0).is_not_served();
     if !session.sends_fences || !is_retried {
         return;
     }
     match map.own() {
-        Some(own) if error.0.ends_with(&format!(" {own}")) => session.awaits_fence = true,
+        Some(own) if redirection(&error.0) == Some(&own.to_string()) => session.awaits_fence = true,
         Some(_) => session.was_refused = true,
         None => session.was_refused = session.knows_awaits_fence,
     }

@@ -11,6 +11,7 @@ use crate::admin::replication::WaitFor;
 use crate::conn::client::connection::{ConnIndex, Connections};
 use crate::conn::client::pending::ReplyTicket;
 use crate::request::forwarded_writes::ForwardedWrites;
+use dial::refusal::Refusal;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
@@ -154,7 +155,7 @@ pub(super) fn primary_answered(forwarder: &mut Forwarder<'_>, ticket: ReplyTicke
     let bytes: &[u8] = if let Reply::Ready(bytes) = &reply { bytes } else { &[] };
     if wait.count(bytes).is_some() {
         ask_next_primary(forwarder, conn)
-    } else if bytes.starts_with(b"-ERR unknown command") {
+    } else if Refusal::of_encoded(bytes) == Some(Refusal::UnknownCommand) {
         let why =
             format!("ERR {peer} has run writes of this client, and its version cannot tell who has them");
         end_replica_wait(forwarder, conn, ClientError::new(why).into())

@@ -12,6 +12,7 @@ use crate::conn::post::Post;
 use crate::request::node::Node;
 use bytes::Bytes;
 use dial::decode::{Decoder, Reply as Decoded};
+use dial::refusal::Refusal;
 use haypile_base::keyevent::Publication;
 use haypile_base::limits;
 use haypile_base::resp::encode;
@@ -210,7 +211,7 @@ impl Reports {
         while let Some(reply) = link.decoder.feed(&mut bytes).map_err(|_| GARBLED)? {
             match reply {
                 Decoded::Array(words) => events.push(event(words).ok_or(GARBLED)?),
-                Decoded::Error(why) if why.starts_with("ERR unknown command") => {
+                Decoded::Error(why) if Refusal::of(&why) == Refusal::UnknownCommand => {
                     return Err("it has an earlier version".into());
                 }
                 Decoded::Error(why) => return Err(why),

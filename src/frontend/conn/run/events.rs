@@ -10,7 +10,7 @@ use crate::conn::distributed::watching::watch;
 use crate::conn::forward::batch::{EncodedReplies, ForwardBatch};
 use crate::conn::forward::forwarder::{Forwarder, Outcome};
 use crate::conn::forward::links::{Passed, Received};
-use crate::conn::forward::replies::{self, NO_ANSWER};
+use crate::conn::forward::replies;
 use crate::conn::forward::{tracking, waiting, watching};
 use crate::conn::pubsub::tracking::Invalidations;
 use crate::conn::scope::after;
@@ -325,7 +325,7 @@ impl Core {
     pub fn forward_delayed(&mut self, monotonic_ms: u64) {
         for (link, conn) in self.forwarder().silent_links(monotonic_ms) {
             self.connections.close_link(conn);
-            self.link_lost(link, NO_ANSWER);
+            self.give_up_link(link, "it does not answer", true);
         }
         self.forwarding.close_idle(monotonic_ms, &mut self.connections);
         for forwarded in self.retries.due(monotonic_ms) {
@@ -369,6 +369,11 @@ impl Core {
 
     /// Handles a link that has broken, or could not be made.
     pub fn link_lost(&mut self, link: u64, why: &str) {
+        self.give_up_link(link, why, false);
+    }
+
+    /// `is_silent`: the link is intact, but the other node does not answer.
+    fn give_up_link(&mut self, link: u64, why: &str, is_silent: bool) {
         // The other node no longer tracks what was read on it.
         let tracked =
             self.forwarding.tracking_link(link).filter(|link| link.is_connected || link.is_broadcast);
@@ -378,7 +383,7 @@ impl Core {
         let Some(mut lost) = self.forwarding.lost(link) else { return };
         let mut written = BTreeSet::new();
         for forwarded in replies::unanswered(&mut lost, why, &mut self.connections).into_iter().rev() {
-            self.forward_with(|forwarder| forwarder.lost(forwarded, &lost, why, &mut written));
+            self.forward_with(|forwarder| forwarder.lost(forwarded, &lost, is_silent, &mut written));
         }
     }
 

@@ -20,6 +20,7 @@ use crate::request::session::Session;
 use crate::request::transaction::Queue;
 use crate::request::{self, Ctx, FrontCommand, Run, route};
 use bytes::Bytes;
+use dial::refusal::Refusal;
 use haypile_base::error::ClientError;
 use haypile_base::metrics::slow::Stage;
 use haypile_base::resp::args::Args;
@@ -293,8 +294,9 @@ impl Core {
             return self.stop_watching_keys(index);
         };
         // Whoever has sent the transaction sends it again, to where the slots are now.
-        let is_retried = error.0.starts_with("MOVED ")
-            || self.connections[index].session.is_forwarded && error.0.starts_with("ERR Partition not found");
+        let refusal = Refusal::of(&error.0);
+        let is_retried = refusal == Refusal::Moved
+            || self.connections[index].session.is_forwarded && refusal.is_not_served();
         self.answer_refused(index, if is_retried { error } else { discarded(&error) });
     }
 

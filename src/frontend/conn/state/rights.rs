@@ -4,6 +4,7 @@ use crate::conn::client::connection::{ConnIndex, Connection, Connections};
 use crate::conn::pubsub::messages::PubSub;
 use crate::request::acl_log;
 use crate::request::session::Session;
+use dial::refusal::Refusal;
 use haypile_base::clock::Clock;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::{Args, Span};
@@ -59,7 +60,7 @@ fn hears_too_much(connection: &Connection, pubsub: &PubSub, now: &User, before: 
 
 /// Notes a command that was refused, if that was because of its user.
 pub fn note_refused(session: &Session, args: &Args<'_>, error: &ClientError, clock: &Clock) {
-    if error.0.starts_with("NOPERM")
+    if Refusal::of(&error.0) == Refusal::Forbidden
         && let Err(why) = session.user.check_in(session.table, args)
     {
         acl_log::note_command(session, acl_log::context(session), &why, args, clock);

@@ -4,6 +4,7 @@
 
 use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
+use dial::refusal::Refusal;
 use dial::stream::Stream;
 use haypile_base::limits::{REPLICA_MESSAGE_MAX_BYTES, REPLICA_TICK};
 use haypile_engine::routing::placement::Placement;
@@ -49,9 +50,7 @@ impl Link {
         let words = ["HAYPILE-FOLLOW", &PROTOCOL.to_string(), &peer.word(), ""];
         match ask_for_status(&stream, &[&words[..if options.is_empty() { 3 } else { 4 }], options].concat()) {
             // The first releases know no further words.
-            Err(Failure::Refused(why))
-                if why.starts_with("ERR syntax") || why.starts_with("ERR wrong number") =>
-            {
+            Err(Failure::Refused(why)) if Refusal::of(&why).is_of_arguments() => {
                 ask_for_status(&stream, &words[..3])?
             }
             answer => answer?,

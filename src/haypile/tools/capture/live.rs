@@ -14,6 +14,7 @@ use crate::tools::migrate::export::is_sharded;
 use crate::tools::operator::stop_on_signal;
 use dial::access::Server;
 use dial::client::Failure;
+use dial::refusal::Refusal;
 use haypile_base::limits::REPLICA_TICK;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::slot::{ShardId, Slot, TableId};
@@ -43,9 +44,6 @@ const STATE_AGE: Duration = Duration::from_secs(1);
 const STATE_SHARE: u32 = 10;
 /// The state machine sees a single shard that has all slots.
 const OWN_SHARD: ShardId = ShardId(0);
-
-/// What a node answers only for a while, such as after its start.
-const PASSING_REFUSALS: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];
 
 /// Why the program ends.
 enum End {
@@ -272,9 +270,7 @@ impl<'o> Capture<'o> {
                 Ok(Event::Connected)
             }
             Err(Failure::Lost(error)) => Ok(Event::Lost { why: error.to_string() }),
-            Err(Failure::Refused(why)) if PASSING_REFUSALS.iter().any(|start| why.starts_with(start)) => {
-                Ok(Event::Lost { why })
-            }
+            Err(Failure::Refused(why)) if Refusal::of(&why).is_transient() => Ok(Event::Lost { why }),
             Err(Failure::Refused(answer)) => {
                 Err(End::Failed(format!("{} refuses the capture: {answer}", self.address)))
             }

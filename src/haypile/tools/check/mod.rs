@@ -92,6 +92,8 @@ struct CheckedShard {
     shard: ShardId,
     dir: PathBuf,
     store: Result<(StoreHead, BTreeMap<Generation, Content>), String>,
+    /// The store cannot be read because of a damaged file.
+    is_damaged: bool,
     /// Says which slots have lost ranges.
     lost: Option<String>,
     log: LogReport,
@@ -102,16 +104,16 @@ struct CheckedShard {
 impl CheckedShard {
     fn new(shard: ShardId, dir: PathBuf, shards: u16) -> CheckedShard {
         let mut lost = Lost::default();
-        let store = Inspected::open(&dir.join("db"))
-            .and_then(|store| {
-                lost = store.lost();
-                let found = (store.head(shards)?, store.content()?);
-                store.verify().map(|()| found)
-            })
-            .map_err(|error| match error.is_damage() {
-                true => format!("{error}. {WAY_OUT}"),
-                false => error.to_string(),
-            });
+        let store = Inspected::open(&dir.join("db")).and_then(|store| {
+            lost = store.lost();
+            let found = (store.head(shards)?, store.content()?);
+            store.verify().map(|()| found)
+        });
+        let is_damaged = store.as_ref().is_err_and(|error| error.is_damage());
+        let store = store.map_err(|error| match is_damaged {
+            true => format!("{error}. {WAY_OUT}"),
+            false => error.to_string(),
+        });
         let head = store.as_ref().map(|(head, _)| head.clone()).unwrap_or_default();
         let options = log::options(&dir, shard);
         let log = LogReport::new(&options, Lsn(head.persisted_lsn));
@@ -125,7 +127,7 @@ impl CheckedShard {
             set::of(head.slots.iter().filter(|of| lost.meets(of.incarnation)).map(|of| (of.table, of.slot)));
         let lost = (!damaged.is_empty())
             .then(|| format!("the slots {} are damaged. {WAY_OUT}", set::shown_all(&damaged)));
-        CheckedShard { shard, dir, store, lost, log, seen }
+        CheckedShard { shard, dir, store, is_damaged, lost, log, seen }
     }
 
     /// A shard whose disk was given up. It has no files until the next start.
@@ -133,7 +135,15 @@ impl CheckedShard {
         let options = log::options(&dir, shard);
         let seen = recovery::read_transactions(&RealDisk, &options, resume(&StoreHead::default()), 0);
         let (store, log) = (Ok(Default::default()), LogReport::new(&options, Lsn::ZERO));
-        CheckedShard { shard, dir, store, lost: None, log, seen: seen.map_err(|error| error.to_string()) }
+        CheckedShard {
+            shard,
+            dir,
+            store,
+            is_damaged: false,
+            lost: None,
+            log,
+            seen: seen.map_err(|error| error.to_string()),
+        }
     }
 
     fn problems(&self) -> impl Iterator<Item = &str> {

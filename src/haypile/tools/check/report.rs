@@ -126,7 +126,7 @@ fn log(out: &mut dyn Write, shard: &CheckedShard) -> io::Result<()> {
 fn start(out: &mut dyn Write, checked: &Checked, at: usize) -> io::Result<()> {
     let shard = &checked.shards[at];
     let (Ok((head, _)), Ok(seen)) = (&shard.store, &shard.seen) else {
-        return match shard.store.as_ref().is_err_and(|why| why.ends_with(super::WAY_OUT)) {
+        return match shard.is_damaged {
             true => line(out, "  a start   would go on with what can be read of the file"),
             false => line(out, "  a start   would be refused"),
         };

@@ -5,6 +5,7 @@ use crate::failure::failed;
 use clap::Parser;
 use dial::access::Server;
 use dial::client::{Failure, ask_for_status};
+use dial::refusal::Refusal;
 use dial::stream::Stream;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::if_there;
@@ -99,7 +100,7 @@ fn export(from: &Server, to: &Path, reader: For, partial: bool) -> Result<(u64, 
         if partial {
             match ask_for_status(&stream, &["REPLCONF", "rdb-partial", "1"]) {
                 // A version without the option sends its slots anyway.
-                Err(Failure::Refused(why)) if why.starts_with("ERR Unrecognized") => {}
+                Err(Failure::Refused(why)) if Refusal::of(&why) == Refusal::UnknownOption => {}
                 asked => asked?,
             }
         }

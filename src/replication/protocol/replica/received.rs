@@ -7,7 +7,8 @@ use crate::protocol::incoming::{CompleteSlots, IncomingStream, Rewound};
 use crate::protocol::openings::{Opening, is_opening};
 use crate::protocol::position::{Position, SlotName};
 use crate::protocol::split::{self, SplitError};
-use crate::protocol::wire::{INCOMPLETE, Message, Record};
+use crate::protocol::wire::{Message, Record};
+use dial::refusal::Refusal;
 use haypile_base::invariant;
 use haypile_base::limits::{
     REPLICA_MARKS_MAX, REPLICA_MESSAGE_MAX_BYTES, REPLICA_PAUSE_MAX_MS, REPLICA_PAUSE_MIN_MS,
@@ -35,7 +36,7 @@ impl Replica {
                 return self.welcomed(streams, node);
             }
             Message::Refused { why } => {
-                if why != INCOMPLETE {
+                if Refusal::of(&why) != Refusal::Loading {
                     // Other refusals seldom clear up quickly.
                     self.pause_ms = REPLICA_PAUSE_MAX_MS;
                 }

@@ -8,7 +8,7 @@ use crate::tools::migrate::source::redis::codis;
 use crate::tools::migrate::target::by_key::KeyRouter;
 use dial::access::Server;
 use dial::client::Reply;
-use haypile_base::error::ClientError;
+use dial::refusal::Refusal;
 use haypile_cluster::view::{Now, View};
 use haypile_replication::from_redis::rdb::readable;
 use std::collections::HashMap;
@@ -65,7 +65,7 @@ impl ImportMarker {
     fn replace(&self, router: &mut KeyRouter) -> Result<bool, String> {
         match router.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
             // The cluster must be emptied anyway, which frees space.
-            Err(why) if why == ClientError::DISK_FULL.0 || why == ClientError::OOM.0 => Ok(true),
+            Err(why) if matches!(Refusal::of(&why), Refusal::DiskFull | Refusal::Oom) => Ok(true),
             said => Ok(said?.text() == "OK"),
         }
     }

@@ -15,6 +15,7 @@ use crate::tools::migrate::source::pika::split::{Part, Split, split};
 use crate::tools::migrate::target::by_slot::SlotRouter;
 use crate::tools::migrate::target::expiry;
 use dial::client::Reply;
+use dial::refusal::Refusal;
 use haypile_base::clock::now_ms;
 use haypile_base::resp::encode;
 use haypile_base::resp::parse::Parser;
@@ -314,7 +315,7 @@ impl<'v> ClusterReceiver<'v> {
         let moment = moment_ms(item.written_s).to_string();
         let asked = [&[b"EVAL", READ.as_bytes(), b"1", words[1], moment.as_bytes()], words].concat();
         match self.router.ask(item.db, &asked) {
-            Err(why) if why.starts_with("WRONGTYPE") => Ok(Err(why)),
+            Err(why) if Refusal::of(&why) == Refusal::WrongType => Ok(Err(why)),
             said => said.map(Ok),
         }
     }

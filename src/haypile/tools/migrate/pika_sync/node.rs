@@ -9,6 +9,7 @@ use crate::tools::migrate::target::expiry;
 use crate::tools::migrate::target::node::is_in_cluster;
 use dial::access::Server;
 use dial::client::{Client, Failure, Reply, encode};
+use dial::refusal::Refusal;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ impl NodeReceiver {
                     return Ok(());
                 }
                 Reply::Nil => return Err(format!("another client has changed the key {KEY}")),
-                Reply::Error(why) if !why.starts_with("EXECABORT") => return Err(why.clone()),
+                Reply::Error(why) if Refusal::of(why) != Refusal::Aborted => return Err(why.clone()),
                 _ => {}
             }
             // One command that the node cannot queue aborts the transaction, which is then repeated without it. Any
@@ -169,13 +170,10 @@ impl Transaction {
 
 /// Whether the error says that the node could never queue the command. After other errors, a later attempt may succeed.
 fn is_unsupported(why: &str) -> bool {
-    const UNFIT: [&str; 4] = [
-        "unknown command",
-        "unknown subcommand",
-        "wrong number of arguments",
-        "Command not allowed inside a transaction",
-    ];
-    why.strip_prefix("ERR ").is_some_and(|text| UNFIT.iter().any(|begin| text.starts_with(begin)))
+    matches!(
+        Refusal::of(why),
+        Refusal::UnknownCommand | Refusal::UnknownSubcommand | Refusal::Arity | Refusal::NotInTransaction
+    )
 }
 
 const WATCH_COMMANDS: usize = 3;

@@ -3,7 +3,7 @@
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::pika::link::BinlogWrite;
 use crate::tools::migrate::source::pika::position::BinlogPositions;
-use crate::tools::migrate::target::by_key::is_too_long;
+use dial::refusal::Refusal;
 use haypile_replication::from_redis::rdb::readable;
 
 /// Records that a Pika logs for its own purposes, and that change no data.
@@ -56,7 +56,7 @@ pub fn moment_ms(second: u32) -> u64 {
 
 /// Tells errors that another attempt may overcome from those that it cannot.
 pub fn ended(why: String) -> Ended {
-    match why.contains("not enough memory") || is_too_long(&why) {
+    match Refusal::ScriptMemory.is_in(&why) || Refusal::TooLong.is_in(&why) {
         true => Ended::Failed(format!("a value is too large to be imported ({why})")),
         false => Ended::Lost(why),
     }

@@ -5,6 +5,7 @@ use crate::parallel::at_once;
 use dial::access::Server;
 use dial::client::Reply;
 use dial::connection::Connection;
+use dial::refusal::Refusal;
 use haypile_base::resp::encode;
 use haypile_replication::from_redis::rdb::readable;
 use std::collections::BTreeMap;
@@ -81,21 +82,7 @@ pub enum StepFailure {
 
 /// Whether this error says that the cluster will never accept the value.
 pub fn is_final(why: &str) -> bool {
-    const FINAL: [&str; 6] = [
-        "ERR Bad data format",
-        "ERR DUMP payload",
-        "ERR string exceeds",
-        "ERR member name is longer",
-        "ERR key name is longer",
-        "ERR DB index is out of range",
-    ];
-    FINAL.iter().any(|text| why.contains(text)) || is_too_long(why)
-}
-
-/// Whether a server has closed the connection because of the size of a command.
-pub fn is_too_long(why: &str) -> bool {
-    why.contains("ERR Protocol error: invalid bulk length")
-        || why.contains("ERR Protocol error: too big request")
+    [Refusal::BadValue, Refusal::NoDatabase, Refusal::TooLong].iter().any(|refusal| refusal.is_in(why))
 }
 
 pub struct KeyRouter(Vec<Connection>);
@@ -194,7 +181,7 @@ fn round_trip(
 /// Judges the reply to a step. `lives`: nothing that the step needs can have expired before it ran.
 fn failure_of(needs: Needs, lives: bool, reply: Reply) -> Option<StepFailure> {
     match reply {
-        Reply::Error(why) if why.starts_with("BUSYKEY") => Some(StepFailure::Taken),
+        Reply::Error(why) if Refusal::of(&why) == Refusal::KeyExists => Some(StepFailure::Taken),
         Reply::Error(why) => Some(StepFailure::Doubt(why)),
         Reply::Nil | Reply::Int(1..) if needs == Needs::Absence => Some(StepFailure::Taken),
         _ if !lives => Some(StepFailure::Doubt(String::new())),

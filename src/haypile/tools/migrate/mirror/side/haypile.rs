@@ -1,7 +1,7 @@
 //! A cluster of haypile. Its registry names the primaries, and a node forwards what is not its own any more.
 
 use super::loss::Copies;
-use super::primary::{self, Address, NO_DATABASE, Primary, Replies, Request};
+use super::primary::{self, Address, Primary, Replies, Request};
 use super::{Answer, Failures, Role, Side, Topology};
 use crate::tools::migrate::mirror::feed::{Protocol, Subscription};
 use crate::tools::migrate::source::link::Ended;
@@ -9,6 +9,7 @@ use crate::tools::migrate::source::redis::client::{Info, KeyValue};
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure};
 use dial::client::Reply;
+use dial::refusal::NO_DATABASE;
 use haypile_base::slot::set;
 use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_cluster::cli::ClusterArgs;

@@ -6,11 +6,11 @@ use crate::tools::migrate::target::by_key::{DbKey, SENT_BYTES};
 use dial::access::Server;
 use dial::client::{Reply, encode};
 use dial::connection::Connection;
+use dial::refusal::Refusal;
 use std::sync::Arc;
 use std::time::Duration;
 
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
-pub const NO_DATABASE: &str = "ERR DB index is out of range";
 
 /// The address of a primary.
 pub type Address = Arc<str>;
@@ -130,19 +130,12 @@ pub fn send(primaries: &mut [Primary], requests: &[(Option<usize>, &Request<'_>)
 
 /// Whether this error will come again until the operator changes permissions, limits or functions.
 pub fn is_permanent(why: &str) -> bool {
-    const PERMANENT: [&str; 6] = [
-        "longer than reply-max-bytes",
-        "a cluster shares at most",
-        "ERR Error compiling",
-        "ERR Error registering",
-        "ERR Engine",
-        "payload version or checksum",
-    ];
     forbids_command(why)
-        || PERMANENT.iter().any(|text| why.contains(text)) && !why.contains("FUNCTION LOAD timeout")
+        || Refusal::OverLimit.is_in(why)
+        || Refusal::BadFunctions.is_in(why) && !Refusal::SlowFunctions.is_in(why)
 }
 
 /// Whether this error says that a server cannot have the database.
 pub fn lacks_database(why: &str) -> bool {
-    why.contains(NO_DATABASE) || why.contains("ERR SELECT is not allowed")
+    Refusal::NoDatabase.is_in(why)
 }

@@ -13,6 +13,7 @@ use crate::tools::migrate::source::redis::client::{Info, KeyValue, lacks_command
 use crate::tools::migrate::target::by_key::{DbKey, Step};
 use dial::access::Server;
 use dial::client::Reply;
+use dial::refusal::{Refusal, redirection};
 use haypile_base::slot::SlotHash;
 use haypile_commands::types::dump::{self, Reader};
 use std::borrow::Cow;
@@ -312,11 +313,9 @@ impl Redis {
 
     /// Where to go after this error, if it is a redirection to a known master.
     fn redirected(&mut self, why: &str, name: &DbKey) -> Option<Route> {
-        let [kind @ ("MOVED" | "ASK"), _, address] = why.split(' ').collect::<Vec<_>>()[..] else {
-            return None;
-        };
+        let address = redirection(why)?;
         let master = self.masters.iter().position(|master| master.node.is_at(address))?;
-        if kind == "ASK" {
+        if Refusal::of(why) == Refusal::Ask {
             return Some(Route::Asking(master));
         }
         self.owners[slot_of(name)] = Some(master);

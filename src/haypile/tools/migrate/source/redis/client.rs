@@ -5,6 +5,8 @@ use crate::tools::migrate::source::link::Ended;
 use dial::access::Server;
 use dial::client::{Failure, Reply};
 use dial::connection::{Connection, Failed};
+use dial::refusal::Refusal;
+pub use dial::refusal::lacks_command;
 use haypile_base::resp::encode;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -105,16 +107,9 @@ impl Info {
     }
 }
 
-/// Whether an error says that a server lacks a command. Managed services have words of their own for that.
-pub fn lacks_command(why: &str) -> bool {
-    const WORDS: [&str; 5] = ["unknown command", "not allowed", "not supported", "unsupported", "disabled"];
-    why.split_once("ERR ")
-        .is_some_and(|(_, why)| WORDS.iter().any(|of| why.to_ascii_lowercase().contains(of)))
-}
-
-/// Whether it says that, or that this user may not use the command.
+/// Whether an error says that a server lacks a command, or that this user may not use it.
 pub fn forbids_command(why: &str) -> bool {
-    why.contains("NOPERM ") || lacks_command(why)
+    Refusal::Forbidden.is_in(why) || lacks_command(why)
 }
 
 pub struct RedisSource {
