@@ -12,6 +12,7 @@ mod from_redis;
 mod import;
 mod numbers;
 mod paths;
+mod refusals;
 mod scripts;
 mod signatures;
 mod staging;
