@@ -1,10 +1,12 @@
-//! Lets the tools wait for several nodes at once.
+//! Threads for blocking work: for several nodes at once, and for what must be repeated while other work goes on.
 
 use haypile_base::limits::cluster_backup::NODES_AT_ONCE;
 use haypile_base::util::locked;
 use std::panic::resume_unwind;
 use std::sync::Mutex;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
+use std::time::Duration;
 
 /// Gives each job a thread. The results are in no order.
 pub fn at_once<T: Send, R: Send>(all: impl IntoIterator<Item = T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
@@ -37,5 +39,26 @@ fn on_threads<T: Send, R: Send>(
             others.into_iter().flat_map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))),
         );
         results
+    })
+}
+
+/// Calls `again` on another thread until `work` is done: after `pause`, and then after the pause that it returns, if any.
+pub fn repeat_during<R, E: From<String>>(
+    pause: Duration,
+    mut again: impl FnMut() -> Option<Duration> + Send,
+    work: impl FnOnce() -> Result<R, E>,
+) -> Result<R, E> {
+    let ((goes_on, ended), mut next) = (channel::<()>(), Some(pause));
+    let repeat = move || {
+        while next.is_some_and(|pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)) {
+            next = again();
+        }
+    };
+    thread::scope(|scope| {
+        let _goes_on = goes_on;
+        thread::Builder::new()
+            .spawn_scoped(scope, repeat)
+            .map_err(|error| format!("starting a thread: {error}"))?;
+        work()
     })
 }

@@ -2,7 +2,7 @@
 
 use super::archive::{self, Host};
 use super::backup;
-use super::cut::{Cutter, RETRY_AFTER};
+use super::cut::Cutter;
 use super::nodes::Login;
 use super::repository::Repository;
 use super::writing::Writing;
@@ -10,7 +10,6 @@ use crate::node_login;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
-use haypile_base::limits::cluster_backup::STALL_MAX;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_cluster::backups::{Job, Kind, Lock, Status};
@@ -20,6 +19,7 @@ use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::node::NodeShared;
 use haypile_io::runtime::executor::release_thread;
 use haypile_replication::archive::fetch::shown;
+use haypile_replication::archive::schedule::due_in;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -215,7 +215,8 @@ impl Turn {
             return archive::keep(writing, cutter, self).map(|()| Duration::ZERO);
         }
         // The time comes first: once the location is open, no cut is named earlier than its last one.
-        let (time_ms, mut writing) = (time_of_cluster(&mut cutter)?, open(&mut cutter)?);
+        let time_ms = backup::retry(|| cutter.whole_cut(), |_| true)?.time_ms;
+        let mut writing = open(&mut cutter)?;
         let last_ms = writing.manifest.last_moment();
         if last_ms > time_ms + every_ms {
             return Err(format!(
@@ -224,31 +225,20 @@ impl Turn {
             ));
         }
         // A node with a wrong clock or with another location than the others would otherwise replace all backups in minutes.
-        if let Some(early_ms) =
-            interval_ms(every_ms, writing.failure().is_some()).checked_sub(time_ms.saturating_sub(last_ms))
-        {
+        let every = Duration::from_millis(interval_ms(every_ms, writing.failure().is_some()));
+        if let Some(early) = due_in(every, last_ms, time_ms) {
             tracing::info!(
                 location,
                 "no backup of the cluster is due yet: the last one is of {}",
                 shown(last_ms)
             );
             self.report(Ok((writing.number, last_ms, writing.failure())));
-            return Ok(Duration::from_millis(early_ms));
+            return Ok(early);
         }
         let moment_ms = backup::make(&mut writing, &mut cutter)?;
         tracing::info!(location, bytes = repository.stored_bytes(), "a backup of the cluster was made");
         self.report(Ok((writing.number, moment_ms, writing.failure())));
         backup::keep_newest(&mut writing, self.agent.config().cluster_backup_keep).map(|()| Duration::ZERO)
-    }
-}
-
-fn time_of_cluster(cutter: &mut Cutter) -> Result<u64, String> {
-    let began = Instant::now();
-    loop {
-        match cutter.whole_cut() {
-            Err(_) if began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
-            cut => return cut.map(|cut| cut.time_ms),
-        }
     }
 }
 

@@ -4,18 +4,18 @@ use super::cut::{Cut, Cutter, RETRY_AFTER};
 use super::moment::first_reaching;
 use super::nodes::Failure;
 use super::writing::Writing;
+use crate::parallel::repeat_during;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::limits::cluster_backup::{CUT_EVERY, CUTS_KEPT_BYTES, CUTS_MAX, STALL_MAX};
 use haypile_base::util::locked;
+use haypile_replication::archive::schedule::oldest_kept_ms;
 use haypile_replication::protocol::position::Position;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const EXPIRE_EVERY_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 86_400_000;
 /// The memory of a cut for each slot: its position, and its place in the sets of some nodes.
 const SLOT_BYTES: usize = 2 * size_of::<Position>();
 
@@ -80,40 +80,29 @@ pub fn keep(writing: Writing<'_>, mut cutter: Cutter, host: &impl Host) -> Resul
     if writing.number > 0 {
         cutter.recall(writing.settings.clone()).into_iter().for_each(|cut| locked(waiting).add(Ok(cut)));
     }
-    let ((goes_on, ended), own) = (mpsc::channel::<()>(), host.id());
-    let take_cuts = move || {
-        let mut pause = Duration::ZERO;
-        while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-            let (began, cut) = (Instant::now(), cutter.cut());
-            if let Ok(Err(why)) = cut.as_ref().map(|cut| cutter.deposit(cut, own)) {
-                tracing::debug!(why, "only this node has the archive's last cut");
-            }
-            match cut.as_ref().map(|cut| &cut.failure) {
-                Ok(None) => tracing::debug!("the archive has a cut"),
-                Ok(Some(why)) | Err(why) => {
-                    tracing::debug!(why, "not all primaries are in the archive's cut")
-                }
-            }
-            locked(waiting).add(cut);
-            pause = CUT_EVERY.saturating_sub(began.elapsed()).max(RETRY_AFTER);
+    let own = host.id();
+    let take_cut = move || {
+        let (began, cut) = (Instant::now(), cutter.cut());
+        if let Ok(Err(why)) = cut.as_ref().map(|cut| cutter.deposit(cut, own)) {
+            tracing::debug!(why, "only this node has the archive's last cut");
         }
+        match cut.as_ref().map(|cut| &cut.failure) {
+            Ok(None) => tracing::debug!("the archive has a cut"),
+            Ok(Some(why)) | Err(why) => tracing::debug!(why, "not all primaries are in the archive's cut"),
+        }
+        locked(waiting).add(cut);
+        Some(CUT_EVERY.saturating_sub(began.elapsed()).max(RETRY_AFTER))
     };
-    thread::scope(|scope| {
-        let _goes_on = goes_on;
-        thread::Builder::new()
-            .spawn_scoped(scope, take_cuts)
-            .map_err(|error| format!("starting a thread: {error}"))?;
-        Archive {
-            moment_ms: writing.manifest.last_moment(),
-            lacks_since: None,
-            writing,
-            waiting,
-            stored: None,
-            expired_ms: 0,
-            has_read_bases: false,
-        }
-        .run(host)
-    })
+    let mut archive = Archive {
+        moment_ms: writing.manifest.last_moment(),
+        lacks_since: None,
+        writing,
+        waiting,
+        stored: None,
+        expired_ms: 0,
+        has_read_bases: false,
+    };
+    repeat_during(Duration::ZERO, take_cut, || archive.run(host))
 }
 
 struct Archive<'r> {
@@ -243,13 +232,9 @@ impl Archive<'_> {
     }
 
     fn expire(&mut self, days: u32) -> Result<(), String> {
-        if days == 0 {
-            return Ok(());
-        }
-        let (repository, from_ms) = (
-            self.writing.repository,
-            self.expired_ms.min(self.writing.manifest.cut_ms).saturating_sub(u64::from(days) * DAY_MS),
-        );
+        let (repository, time_ms) =
+            (self.writing.repository, self.expired_ms.min(self.writing.manifest.cut_ms));
+        let Some(from_ms) = oldest_kept_ms(days, time_ms) else { return Ok(()) };
         let mut numbers = repository.manifests()?;
         numbers.retain(|number| *number <= self.writing.number);
         // The last moment before that time may be in the manifest before.

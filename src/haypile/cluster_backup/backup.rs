@@ -5,6 +5,7 @@ use super::manifest::named;
 use super::nodes::{Failure, login_like};
 use super::repository::{Repository, print_stuck};
 use super::writing::Writing;
+use crate::parallel::repeat_during;
 use dial::access::{Access, Server};
 use dial::refusal::Refusal;
 use haypile_base::limits::cluster_backup::{IDLE_MAX, STALL_MAX};
@@ -14,7 +15,6 @@ use haypile_cluster::cli::{ClusterArgs, EtcdLogin};
 use haypile_cluster::registry::AnyRegistry;
 use haypile_replication::archive::fetch::shown;
 use std::process::ExitCode;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -85,24 +85,30 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
 
 /// Other refusals, such as that of a password, do not pass by themselves.
 fn await_start(servers: &[Server]) -> Result<Cutter, String> {
-    let began = Instant::now();
-    loop {
-        let seeds = servers.iter().map(ToString::to_string).collect();
-        match Cutter::new(login_like(servers[0].clone()), Some(Kind::Backups), seeds) {
-            Err(why) if Refusal::Starting.is_in(&why) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
-            cutter => return cutter,
-        }
-    }
+    let seeds: Vec<_> = servers.iter().map(ToString::to_string).collect();
+    let new = || Cutter::new(login_like(servers[0].clone()), Some(Kind::Backups), seeds.clone());
+    retry(new, |why| Refusal::Starting.is_in(why))
 }
 
 /// The lock of a backup that was killed ends by itself.
 fn await_lock(registry: &AnyRegistry) -> Result<Lock, String> {
+    let take = || {
+        Lock::take(registry, Kind::Backups)?
+            .ok_or_else(|| "another backup of this cluster is under way".into())
+    };
+    retry(take, |_| true)
+}
+
+/// Repeats an attempt while its failure `may_pass`, for as long as a failover may take.
+pub(super) fn retry<T>(
+    mut attempt: impl FnMut() -> Result<T, String>,
+    may_pass: impl Fn(&str) -> bool,
+) -> Result<T, String> {
     let began = Instant::now();
     loop {
-        match Lock::take(registry, Kind::Backups) {
-            Ok(Some(lock)) => return Ok(lock),
-            _ if began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
-            other => return other?.ok_or_else(|| "another backup of this cluster is under way".into()),
+        match attempt() {
+            Err(why) if may_pass(&why) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
+            done => return done,
         }
     }
 }
@@ -134,19 +140,11 @@ pub(super) fn make(writing: &mut Writing<'_>, cutter: &mut Cutter) -> Result<u64
 
 /// A single slot may take longer to read than the nodes keep their logs without being asked again.
 fn keeping_logs(cutter: &mut Cutter, work: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
-    let (goes_on, ended) = mpsc::channel::<()>();
-    let renew = move || {
-        while ended.recv_timeout(IDLE_MAX / 10) == Err(RecvTimeoutError::Timeout) {
-            cutter.connect();
-        }
+    let renew = || {
+        cutter.connect();
+        Some(IDLE_MAX / 10)
     };
-    thread::scope(|scope| {
-        let _goes_on = goes_on;
-        thread::Builder::new()
-            .spawn_scoped(scope, renew)
-            .map_err(|error| format!("starting a thread: {error}"))?;
-        work()
-    })
+    repeat_during(IDLE_MAX / 10, renew, work)
 }
 
 /// 0 keeps all. Backups that have failed for a table do not count, since only others have that.

@@ -121,12 +121,11 @@ impl Repository {
     }
 
     fn owner(&self) -> Result<Option<Owner>, String> {
-        let Some(text) = self.runtime.block_on(self.location.get(OWNER))? else { return Ok(None) };
-        match from_json::<Owner>(&format!("{self}/{OWNER}"), &text)? {
-            owner if owner.format == FORMAT => Ok(Some(owner)),
-            Owner { format, .. } => {
+        match self.runtime.block_on(self.location.get_json(OWNER))? {
+            Some(Owner { format, .. }) if format != FORMAT => {
                 Err(format!("{self} has format {format}, and this program knows {FORMAT}"))
             }
+            owner => Ok(owner),
         }
     }
 

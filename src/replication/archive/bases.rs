@@ -48,9 +48,8 @@ pub struct LogStart {
 impl Base {
     pub async fn read(location: &Location, time_ms: u64) -> Result<Base, String> {
         let name = names::base(time_ms);
-        let found = location.get(&name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
         let base: Base =
-            serde_json::from_slice(&found).map_err(|error| format!("{location}/{name}: {error}"))?;
+            location.get_json(&name).await?.ok_or_else(|| format!("{location}/{name} is missing"))?;
         match base.format == FORMAT && base.objects.len() == base.backup.file.len() {
             true => Ok(base),
             false => {

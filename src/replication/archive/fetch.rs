@@ -388,9 +388,7 @@ impl RestorePoint {
         let (location, after_ms) = (&self.archive.location, self.base.backup.time_ms);
         let all = location.list(names::SETTINGS).await?;
         let list = names::outdated_settings(after_ms);
-        let outdated = location.get(&list).await?.map(|text| serde_json::from_slice::<Vec<u64>>(&text));
-        let outdated =
-            outdated.transpose().map_err(|error| format!("{location}/{list}: {error}"))?.unwrap_or_default();
+        let outdated: Vec<u64> = location.get_json(&list).await?.unwrap_or_default();
         let is_it = |name: &&String| {
             names::time_of(name)
                 .is_some_and(|time| (after_ms..=self.time_ms).contains(&time) && !outdated.contains(&time))

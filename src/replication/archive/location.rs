@@ -19,6 +19,7 @@ use haypile_base::util::files::{if_there, sync_dir};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use serde::de::DeserializeOwned;
 use std::fmt::{self, Display, Formatter};
 use std::fs::{self, File};
 use std::io;
@@ -186,6 +187,13 @@ impl Location {
             Ok(())
         };
         Ok(self.read(name, 0, &mut keep).await?.map(|_| bytes.into()))
+    }
+
+    /// Internal: as `get`, for an object that must be JSON of this type.
+    #[doc(hidden)]
+    pub async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, String> {
+        let parsed = self.get(name).await?.map(|text| serde_json::from_slice(&text));
+        parsed.transpose().map_err(|error| format!("{self}/{name}: {error}"))
     }
 
     /// These bytes of an object, all of which must be there.

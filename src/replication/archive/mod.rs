@@ -25,6 +25,8 @@ mod owner;
 mod ranges;
 mod retry;
 pub mod salvaged;
+#[doc(hidden)]
+pub mod schedule;
 pub mod scratch;
 mod settings;
 mod shard_copy;
@@ -53,8 +55,6 @@ struct Until {
 impl Until {
     /// None: nothing was archived yet.
     async fn read(location: &location::Location) -> Result<Option<Until>, String> {
-        let Some(found) = location.get(names::UNTIL).await? else { return Ok(None) };
-        let until = serde_json::from_slice(&found);
-        until.map(Some).map_err(|error| format!("{location}/{}: {error}", names::UNTIL))
+        location.get_json(names::UNTIL).await
     }
 }

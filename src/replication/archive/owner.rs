@@ -23,9 +23,7 @@ impl Owner {
 
     /// None: there is no archive.
     pub async fn find(location: &Location) -> Result<Option<Owner>, String> {
-        let Some(found) = location.get(names::OWNER).await? else { return Ok(None) };
-        let owner: Owner = serde_json::from_slice(&found)
-            .map_err(|error| format!("{location}/{}: {error}", names::OWNER))?;
+        let Some(owner) = location.get_json::<Owner>(names::OWNER).await? else { return Ok(None) };
         match owner.format {
             FORMAT => Ok(Some(owner)),
             other => {

@@ -5,6 +5,7 @@ use super::shipper::{AFTER_FAILURE, ArchiveRequest, LINK_EVERY};
 use crate::archive::bases::{self, Base};
 use crate::archive::names::{self, PieceName};
 use crate::archive::salvaged;
+use crate::archive::schedule::{due_in, oldest_kept_ms};
 use crate::archive::status::Activity;
 use haypile_base::clock::now_ms;
 use haypile_base::invariant;
@@ -23,7 +24,7 @@ const CLEANUP_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// this size and the base. Every base is kept and read again by the cleanup, so there are at most
 /// `EARLY_BASES_MAX` within one regular interval.
 const LOG_WITHOUT_BASE_BYTES: u64 = 256 << 20;
-const EARLY_BASES_MAX: u128 = 24;
+const EARLY_BASES_MAX: u32 = 24;
 
 impl OpenArchive {
     pub(super) async fn keep_bases(self: Rc<Self>) {
@@ -68,8 +69,7 @@ impl OpenArchive {
         let last = if known == 0 { self.last_base().await? } else { Some(known) };
         self.shipper.status.lock().base_ms = last.unwrap_or(0);
         let (log_bytes, base_bytes) = (self.log_bytes.get(), self.base_bytes.get());
-        let is_old =
-            |last| is_due(now_ms().saturating_sub(last), self.shipper.base_every, log_bytes, base_bytes);
+        let is_old = |last| is_due(last, now_ms(), self.shipper.base_every, log_bytes, base_bytes);
         if last.is_none() || !self.has_linked_logs()? {
             self.shipper.want_base()?;
         }
@@ -117,10 +117,7 @@ impl OpenArchive {
         }
         self.awaits_backup.set(false);
         self.is_uploading.set(true);
-        let oldest_ms = match self.shipper.days {
-            0 => 0,
-            days => now_ms().saturating_sub(u64::from(days) * 24 * 3_600_000),
-        };
+        let oldest_ms = oldest_kept_ms(self.shipper.days, now_ms()).unwrap_or(0);
         // A file in a directory may have decayed since it was verified, and a base that expires now may be the last one
         // without it.
         if !self.location.is_bucket()
@@ -153,10 +150,10 @@ impl OpenArchive {
     }
 }
 
-/// Whether the last base is too old, or the log since then too long. `age_ms`: of this base.
-fn is_due(age_ms: u64, every: Duration, log_bytes: u64, base_bytes: u64) -> bool {
+/// Whether the last base is too old, or the log since then too long.
+fn is_due(last_ms: u64, time_ms: u64, every: Duration, log_bytes: u64, base_bytes: u64) -> bool {
     let is_long = log_bytes > base_bytes.max(LOG_WITHOUT_BASE_BYTES);
-    u128::from(age_ms) > every.as_millis() / if is_long { EARLY_BASES_MAX } else { 1 }
+    due_in(every / if is_long { EARLY_BASES_MAX } else { 1 }, last_ms, time_ms).is_none()
 }
 
 #[cfg(test)]
@@ -167,7 +164,7 @@ mod tests {
     fn a_long_log_gets_a_base_before_its_time() {
         const HOUR_MS: u64 = 3_600_000;
         let day = Duration::from_secs(24 * 3600);
-        let due = |hours: u64, log_bytes, base_bytes| is_due(hours * HOUR_MS, day, log_bytes, base_bytes);
+        let due = |hours: u64, log_bytes, base_bytes| is_due(0, hours * HOUR_MS, day, log_bytes, base_bytes);
         assert!(due(25, 0, 1 << 40) && !due(23, LOG_WITHOUT_BASE_BYTES, 0));
         assert!(due(2, LOG_WITHOUT_BASE_BYTES + 1, 0) && !due(1, u64::MAX, 0));
         assert!(!due(2, 1 << 30, 1 << 30) && due(2, (1 << 30) + 1, 1 << 30));

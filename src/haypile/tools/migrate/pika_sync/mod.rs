@@ -12,7 +12,8 @@ use super::source::link::Ended;
 use super::source::pika::dump::Database;
 use super::source::pika::link::PikaLink;
 use super::source::pika::position::BinlogPositions;
-use super::target::expiry::{EXPIRE_NOTHING_MS, RENEW_EVERY, repeat_during};
+use super::target::expiry::{EXPIRE_NOTHING_MS, RENEW_EVERY};
+use crate::parallel::repeat_during;
 use crate::tools::operator::{Problem, stop_on_signal};
 use cluster::ClusterReceiver;
 use dial::access::Server;
@@ -132,7 +133,7 @@ impl<'t> PikaSync<'t> {
         let keep_on = || {
             // If the target is unreachable, the import reports it.
             let _told = keep_all();
-            true
+            Some(RENEW_EVERY)
         };
         link.keep_alive_during(|| repeat_during(RENEW_EVERY, keep_on, import))?;
         let mut receiver = self.receiver()?;

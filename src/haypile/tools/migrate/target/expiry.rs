@@ -1,9 +1,8 @@
 //! Keeps a node from deleting expired keys while an import sends commands that ran before they expired. Other clients
 //! do not see these keys.
 
+use crate::parallel::repeat_during;
 use dial::access::Server;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
 use std::time::Duration;
 
 /// A moment before which no key has expired. DEBUG SET-ACTIVE-EXPIRE takes 0 and 1 for off and on.
@@ -25,26 +24,10 @@ pub fn while_paused<R>(node: &Server, work: impl FnOnce() -> Result<R, String>) 
     let keep_on = || {
         // If the node is unreachable, `work` reports it.
         let _told = tell(EXPIRE_NOTHING_MS);
-        true
+        Some(RENEW_EVERY)
     };
     let done = repeat_during(RENEW_EVERY, keep_on, work);
     // If this fails, the node forgets the limit by itself.
     let _told = tell(u64::MAX);
     done
-}
-
-/// Calls `again` periodically on another thread, until `work` is done or `again` returns false.
-pub fn repeat_during<R>(
-    every: Duration,
-    mut again: impl FnMut() -> bool + Send,
-    work: impl FnOnce() -> R,
-) -> R {
-    let (done, is_done) = channel::<()>();
-    thread::scope(|scope| {
-        let goes_on = move || is_done.recv_timeout(every) == Err(RecvTimeoutError::Timeout);
-        scope.spawn(move || while goes_on() && again() {});
-        let result = work();
-        drop(done);
-        result
-    })
 }

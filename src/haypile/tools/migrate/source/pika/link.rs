@@ -6,8 +6,8 @@
 use super::fixups::fix_up;
 use super::position::{BinlogPosition, BinlogPositions};
 use super::protobuf::{Fields, Malformed, Message};
+use crate::parallel::repeat_during;
 use crate::tools::migrate::source::link::{Ended, Silence};
-use crate::tools::migrate::target::expiry::repeat_during;
 use dial::stream::connect;
 use haypile_base::resp::parse::{ParseLimits, Parser};
 use std::collections::BTreeMap;
@@ -212,9 +212,9 @@ impl PikaLink {
     }
 
     /// Keeps the link open during `work`, so that the Pika keeps its binlog. What it sends waits in the socket.
-    pub fn keep_alive_during<R>(&mut self, work: impl FnOnce() -> R) -> R {
+    pub fn keep_alive_during(&mut self, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
         // If a ping fails, the next message fails too and reports it.
-        let result = repeat_during(PING_EVERY, || self.ping().is_ok(), work);
+        let result = repeat_during(PING_EVERY, || self.ping().is_ok().then_some(PING_EVERY), work);
         self.silence.reset();
         result
     }
