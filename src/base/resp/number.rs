@@ -12,6 +12,28 @@ pub use double::{parse_bound, parse_f64};
 pub use long_double::{Finite, LongDouble};
 pub(super) use shortest::shortest;
 
+/// Internal: a whole text as C's `strtoull` reads it behind the blanks: it may have a sign and leading zeros.
+#[doc(hidden)]
+#[inline]
+pub fn parse_unsigned(text: &[u8]) -> Option<u64> {
+    let (negative, digits) = split_sign(text);
+    let append = |number: u64, digit: &u8| {
+        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    };
+    let number = digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())?;
+    Some(if negative { number.wrapping_neg() } else { number })
+}
+
+/// Whether a number is negative, and the number without its sign.
+#[inline]
+fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [b'-', rest @ ..] => (true, rest),
+        [b'+', rest @ ..] => (false, rest),
+        rest => (false, rest),
+    }
+}
+
 /// A 64-bit integer by Redis's strict rules (`string2ll`): no spaces, plus sign, leading zeros or `-0`.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {

@@ -57,20 +57,10 @@ impl<'a> ScanOptions<'a> {
     pub fn cursor(text: &[u8]) -> Result<u64, ClientError> {
         const INVALID: ClientError = ClientError::fixed("ERR invalid cursor");
         let text = until_zero(text);
-        let (negative, digits) = match text.trim_ascii_start() {
-            [b'-', digits @ ..] => (true, digits),
-            [b'+', digits @ ..] => (false, digits),
-            digits => (false, digits),
-        };
-        if digits.is_empty() || negative && number::parse_i64(text).is_some() {
-            return Err(INVALID);
+        match number::parse_i64(text) {
+            Some(number) => u64::try_from(number).map_err(|_| INVALID),
+            None => number::parse_unsigned(text.trim_ascii_start()).ok_or(INVALID),
         }
-        let number = digits.iter().try_fold(0u64, |number, digit| {
-            let digit = char::from(*digit).to_digit(10)?;
-            number.checked_mul(10)?.checked_add(u64::from(digit))
-        });
-        let number = number.ok_or(INVALID)?;
-        Ok(if negative { number.wrapping_neg() } else { number })
     }
 
     /// Parses the options from argument `from` on; `values`: NOVALUES is allowed.
@@ -255,6 +245,19 @@ impl ManyPop {
         let end = end.filter(|end| *end < args.len()).ok_or(ClientError::SYNTAX)?;
         Ok(at + 1..end)
     }
+}
+
+/// Parses the options of SINTERCARD and ZINTERCARD, which begin at argument `from`.
+pub(super) fn intersection_limit(args: &Args<'_>, from: usize) -> Result<u64, ClientError> {
+    let mut limit = 0;
+    for at in (from..args.len()).step_by(2) {
+        if !args.is(at, "LIMIT") || at + 1 == args.len() {
+            return Err(ClientError::SYNTAX);
+        }
+        let number = number::parse_i64(args.get(at + 1)).and_then(|limit| u64::try_from(limit).ok());
+        limit = number.ok_or(ClientError::fixed("ERR LIMIT can't be negative"))?;
+    }
+    Ok(if limit == 0 { u64::MAX } else { limit })
 }
 
 fn positive(arg: &[u8], what: &str) -> Result<u64, ClientError> {

@@ -3,7 +3,7 @@
 use super::answer::{Answer, allow, scan};
 use super::draws::draw;
 use super::look_ups::{in_batches, indexes_of, is_better_read};
-use super::options::{int, random_count};
+use super::options::{intersection_limit, random_count};
 use super::zset_combine::{Combination, large};
 use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
@@ -409,21 +409,8 @@ pub(super) fn counted_keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
 
 fn sintercard(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let keys = counted_keys(args)?;
-    let mut limit = 0;
-    let mut at = 2 + keys.len();
-    while at < args.len() {
-        if !args.is(at, "LIMIT") || at + 1 == args.len() {
-            return Err(ClientError::SYNTAX.into());
-        }
-        let negative = ClientError::fixed("ERR LIMIT can't be negative");
-        limit = match int(args.get(at + 1)) {
-            Ok(limit) => u64::try_from(limit).map_err(|_| negative)?,
-            Err(_) => return Err(negative.into()),
-        };
-        at += 2;
-    }
+    let limit = intersection_limit(args, 2 + keys.len())?;
     let sets = load_all(tx, keys.iter().map(|key| args.get(key.arg)))?;
-    let limit = if limit == 0 { u64::MAX } else { limit };
     Ok(Reply::count(intersection(tx, sets, limit)?.len() as u64))
 }
 

@@ -6,7 +6,7 @@ pub(super) mod large;
 
 use super::answer::allow;
 use super::look_ups::{in_batches, indexes_of, is_better_read};
-use super::options::int;
+use super::options::{int, intersection_limit};
 use super::zset::{ZSET, members};
 use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag};
 use crate::types::map::{spend_looking, spend_reading};
@@ -395,18 +395,8 @@ fn store(tx: &mut Tx<'_>, args: &Args<'_>, how: Combination) -> Result<Reply, St
 
 fn zintercard(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let keys = source_keys(args, 1)?;
-    let mut at = keys.end;
-    let sources = load(tx, args, keys)?;
-    let mut limit = 0;
-    while at < args.len() {
-        if !args.is(at, "LIMIT") || at + 1 == args.len() {
-            return Err(ClientError::SYNTAX.into());
-        }
-        let positive = int(args.get(at + 1)).ok().and_then(|limit| u64::try_from(limit).ok());
-        limit = positive.ok_or(ClientError::fixed("ERR LIMIT can't be negative"))?;
-        at += 2;
-    }
-    let limit = if limit == 0 { u64::MAX } else { limit };
+    let sources = load(tx, args, keys.clone())?;
+    let limit = intersection_limit(args, keys.end)?;
     Ok(Reply::count(intersection(tx, sources, Aggregate::Sum, limit)?.len() as u64))
 }
 

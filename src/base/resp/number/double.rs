@@ -3,15 +3,12 @@
 //! Of Redis it knows only the rules of its two ways to read doubles.
 
 use super::long_double::{parse_exponent, shift_right_even};
+use super::split_sign;
 
 /// Parses a text that `strtod` would accept as a whole; the flag says whether the number was in range. `None`
 /// for other texts, and for NaN.
 fn read(text: &[u8]) -> Option<(f64, bool)> {
-    let (negative, unsigned) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
+    let (negative, unsigned) = split_sign(text);
     let (value, fits) = match unsigned {
         [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits)?,
         [b'0'..=b'9' | b'.', ..] => decimal(unsigned)?,

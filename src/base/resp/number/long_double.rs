@@ -4,6 +4,7 @@
 //! Redis it knows only how it trims the output of `%.17Lf`.
 
 use super::big;
+use super::split_sign;
 use num_bigint::BigUint;
 
 /// A finite number, or an infinity or NaN.
@@ -33,11 +34,7 @@ impl LongDouble {
         if text.len() > TEXT_MAX_BYTES {
             return None;
         }
-        let (negative, text) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            rest => (false, rest),
-        };
+        let (negative, text) = split_sign(text);
         if text.eq_ignore_ascii_case(b"inf") || text.eq_ignore_ascii_case(b"infinity") {
             return Some(LongDouble::Beyond);
         }

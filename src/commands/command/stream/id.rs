@@ -2,7 +2,7 @@
 
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number::parse_i64;
+use haypile_base::resp::number::{parse_i64, parse_unsigned};
 use haypile_base::resp::reply::Reply;
 use haypile_base::util::until_zero;
 use haypile_storage::store::NAME_MAX_BYTES;
@@ -98,20 +98,7 @@ fn unsigned(text: &[u8]) -> Option<u64> {
         return u64::try_from(number).ok();
     }
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
-    let (negative, digits) = match &text[spaces..] {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() {
-        return None;
-    }
-    let mut number = 0_u64;
-    for digit in digits {
-        let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
-        number = number.checked_mul(10)?.checked_add(digit)?;
-    }
-    Some(if negative { number.wrapping_neg() } else { number })
+    parse_unsigned(&text[spaces..])
 }
 
 /// Parses `IDS count id...`, where `IDS` is argument `at` and not the last one. Returns the positions of the ids.

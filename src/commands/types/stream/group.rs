@@ -12,7 +12,7 @@ use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::{KeyRef, Sub, Subs, Tx};
 use std::collections::BTreeMap;
 
-/// Encoding of an unknown number or time.
+/// Redis's encoding of an unknown number or time.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The number of deliveries does not count beyond this.
@@ -391,7 +391,7 @@ impl Pending {
     }
 }
 
-fn known(number: u64) -> Option<u64> {
+pub(super) fn known(number: u64) -> Option<u64> {
     (number != UNKNOWN).then_some(number)
 }
 

@@ -3,6 +3,7 @@
 //! Entries are numbered from the first one ever added. The number of an entry is known only if no entry after
 //! it was deleted. The numbers are those that Redis 8.8 shows.
 
+use super::group::known;
 use super::{GroupHead, Stream};
 use haypile_storage::store::row::StreamId;
 
@@ -63,9 +64,4 @@ impl Stream<'_> {
         }
         group.last_id = id;
     }
-}
-
-/// Redis's encoding of an unknown number is `u64::MAX`.
-fn known(number: u64) -> Option<u64> {
-    (number != u64::MAX).then_some(number)
 }
