@@ -445,8 +445,7 @@ pub fn acknowledge(offset: u64, out: &mut Vec<u8>) {
 }
 
 fn send(words: &[&[u8]], out: &mut Vec<u8>) {
-    encode::array_header(words.len(), out);
-    words.iter().for_each(|word| encode::bulk(word, out));
+    encode::command(words.iter().copied(), out);
 }
 
 fn wants_login(line: &str) -> bool {

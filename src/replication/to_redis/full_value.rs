@@ -3,6 +3,7 @@
 use super::changes::OwnedKey;
 use super::command_buffer::CommandBuffer;
 use super::field_expiry::FieldExpiries;
+use super::rdb_value::{in_parts, string_parts};
 use super::rdb_writer::WriteChunk;
 use super::source::{OneKey, reading};
 use super::streams::{make_group, make_idempotency};
@@ -25,7 +26,6 @@ use haypile_storage::store::{Generation, View};
 
 /// Elements that are sent with one command.
 const ELEMENTS: usize = 500;
-const STRING_PART_BYTES: u64 = 1 << 20;
 
 /// Writes the commands for a key that has this row, or none. They run as one.
 pub fn write(
@@ -172,14 +172,11 @@ fn value(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Result<()
 }
 
 fn long_string(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Result<(), Stop> {
-    let (len, mut from) = (string::len(row), 0);
     out.words.command(out.key.table, &[b"SET", &out.key.name, b""]);
-    while from < len {
-        let upto = len.min(from + STRING_PART_BYTES);
-        let part = string::read_range(tx, out.key.to_ref(), row, from..upto)?;
+    for range in string_parts(row) {
+        let part = string::read_range(tx, out.key.to_ref(), row, range)?;
         out.words.command(out.key.table, &[b"APPEND", &out.key.name, &part]);
         out.pass()?;
-        from = upto;
     }
     Ok(())
 }
@@ -200,18 +197,15 @@ fn bloom(tx: &mut Tx<'_>, row: &Row, out: &mut ValueWriter<'_, '_>) -> Result<()
 fn stream(tx: &mut Tx<'_>, out: &mut ValueWriter<'_, '_>) -> Result<(), Stop> {
     let (table, name) = (out.key.table, out.key.name.clone());
     let stream = Stream::load(tx, out.key.to_ref())?.ok_or_else(damaged)?;
-    let mut from = Some(StreamId::MIN);
-    while let Some(first) = from {
-        let entries = stream.export_entries(tx, first, ELEMENTS as u64)?;
-        for (id, fields) in &entries {
+    in_parts(tx, &stream, ELEMENTS as u64, |entries| {
+        for (id, fields) in entries {
             let id = id.to_string();
             let texts = fields.iter().flat_map(|(field, value)| [&field[..], &value[..]]);
             let words: Vec<_> = [&b"XADD"[..], &name, id.as_bytes()].into_iter().chain(texts).collect();
             out.words.command(table, &words);
         }
-        out.pass()?;
-        from = entries.last().filter(|_| entries.len() == ELEMENTS).and_then(|(id, _)| id.next());
-    }
+        out.pass()
+    })?;
     let rest = stream.export_rest(tx)?;
     if rest.length == 0 && rest.groups.is_empty() {
         let id = rest.last_id.max(StreamId { ms: 0, seq: 1 }).to_string();

@@ -14,6 +14,7 @@ use haypile_commands::types::string;
 use haypile_commands::types::zset::{SortedSet, Window};
 use haypile_storage::store::row::{Body, Kind, Row, StreamId};
 use haypile_storage::store::tx::{KeyRef, Tx};
+use std::ops::Range;
 
 /// So much of a long string is read at once.
 const STRING_PART_BYTES: u64 = 1 << 20;
@@ -107,16 +108,18 @@ fn put_hash(
 }
 
 fn put_string(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
-    let (len, mut from) = (string::len(row), 0);
     head(key.name, row, dump::kind::STRING, out);
-    dump::put_length(out.buffer(), len);
-    while from < len {
-        let upto = len.min(from + STRING_PART_BYTES);
-        out.buffer().extend_from_slice(&string::read_range(tx, key, row, from..upto)?);
+    dump::put_length(out.buffer(), string::len(row));
+    for range in string_parts(row) {
+        out.buffer().extend_from_slice(&string::read_range(tx, key, row, range)?);
         out.pass()?;
-        from = upto;
     }
     Ok(())
+}
+
+pub(super) fn string_parts(row: &Row) -> impl Iterator<Item = Range<u64>> {
+    let len = string::len(row);
+    (0..len).step_by(STRING_PART_BYTES as usize).map(move |from| from..len.min(from + STRING_PART_BYTES))
 }
 
 fn put_bloom(tx: &mut Tx<'_>, key: KeyRef<'_>, row: &Row, out: &mut RdbWriter<'_>) -> Result<(), Stop> {
@@ -143,13 +146,13 @@ fn put_stream(
 ) -> Result<(), Stop> {
     let stream = Stream::load(tx, key)?.ok_or_else(damaged)?;
     let mut nodes = 0;
-    in_parts(tx, &stream, |entries| {
+    in_parts(tx, &stream, ENTRIES_AT_ONCE, |entries| {
         nodes += dump::count_nodes(entries);
         out.stay_alive()
     })?;
     head(key.name, row, dump::plain_kind(Kind::Stream, streams), out);
     dump::put_length(out.buffer(), nodes);
-    in_parts(tx, &stream, |entries| {
+    in_parts(tx, &stream, ENTRIES_AT_ONCE, |entries| {
         dump::put_nodes(out.buffer(), entries);
         out.pass()
     })?;
@@ -181,17 +184,18 @@ fn all_came(left: u64) -> Result<(), Stop> {
 
 type Entries = [(StreamId, dump::Fields)];
 
-/// The same parts in every call.
-fn in_parts(
+/// Passes on a stream's entries, `count` at a time. The parts are the same in every call.
+pub(super) fn in_parts(
     tx: &mut Tx<'_>,
     stream: &Stream<'_>,
+    count: u64,
     mut take: impl FnMut(&Entries) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut from = Some(StreamId::MIN);
     while let Some(first) = from {
-        let entries = stream.export_entries(tx, first, ENTRIES_AT_ONCE)?;
+        let entries = stream.export_entries(tx, first, count)?;
         take(&entries)?;
-        let last = entries.last().filter(|_| entries.len() as u64 == ENTRIES_AT_ONCE);
+        let last = entries.last().filter(|_| entries.len() as u64 == count);
         from = last.and_then(|(id, _)| id.next());
     }
     Ok(())
