@@ -38,7 +38,7 @@ use haypile_base::util::locked;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::view::View;
 use report::Reporter;
-use shared::{Phase, Shared, StopOnPanic};
+use shared::{Phase, Shared};
 use stale_keys::StaleKeySearch;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -143,7 +143,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     stop_on_signal(&shared.stops)?;
     let nodes: Arc<[Server]> = nodes.into();
     thread::scope(|scope| {
-        let _ends = StopOnPanic(&shared);
+        let _ends = shared.stop_on_panic();
         for (at, source) in sources.iter().enumerate() {
             let worker = Worker::new(
                 &shared,

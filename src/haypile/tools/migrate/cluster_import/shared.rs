@@ -4,6 +4,7 @@ use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::target::by_key::DbKey;
 use haypile_base::util::locked;
 use std::collections::{BTreeSet, HashMap};
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread;
@@ -131,18 +132,6 @@ pub struct Shared {
     sources: Vec<Mutex<SourceState>>,
 }
 
-/// Stops all threads when one of them panics, as `println!` does when its pipe is closed. The others would otherwise
-/// run for ever.
-pub struct StopOnPanic<'s>(pub &'s Shared);
-
-impl Drop for StopOnPanic<'_> {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.0.stops.store(true, Ordering::Relaxed);
-        }
-    }
-}
-
 impl Shared {
     pub fn new(sources: usize, claimed: Claimed) -> Shared {
         let (writing, stops, losses) = Default::default();
@@ -161,6 +150,12 @@ impl Shared {
 
     pub fn stops(&self) -> bool {
         self.stops.load(Ordering::Relaxed)
+    }
+
+    /// A guard that stops all threads when one of them panics, as `println!` does when its pipe is closed. The others
+    /// would otherwise run for ever.
+    pub fn stop_on_panic(&self) -> impl Drop {
+        DropGuard::new(&self.stops, |stops| _ = stops.fetch_or(thread::panicking(), Ordering::Relaxed))
     }
 }
 
@@ -183,10 +178,10 @@ mod tests {
     #[test]
     fn a_thread_that_panics_ends_the_others() {
         let shared = Shared::new(1, Claimed::new([]));
-        drop(StopOnPanic(&shared));
+        drop(shared.stop_on_panic());
         assert!(!shared.stops());
         let fails = || {
-            let _ends = StopOnPanic(&shared);
+            let _ends = shared.stop_on_panic();
             assert!(shared.stops(), "as println! fails on a closed pipe");
         };
         assert!(thread::scope(|scope| scope.spawn(fails).join()).is_err());

@@ -5,8 +5,9 @@
 //! worker skips the stream's commands on that key up to there. Thus no write is lost or repeated, whatever was in
 //! flight when a node failed.
 
-use super::shared::{Phase, Shared, SourceState, StopOnPanic};
+use super::shared::{Phase, Shared, SourceState};
 use crate::tools::migrate::compare;
+use crate::tools::migrate::source::SKIP_OPTION;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{
     KeyValue, RedisSource, SourceError, read_values, request_values,
@@ -14,7 +15,6 @@ use crate::tools::migrate::source::redis::client::{
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::source::redis::link::RedisLink;
 use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, is_write};
-use crate::tools::migrate::source::{SKIP_OPTION, VALUE_MAX_BYTES};
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure, is_final};
 use haypile_base::clock::now_ms;
 use haypile_base::util::locked;
@@ -22,7 +22,7 @@ use haypile_commands::types::dump::foreign;
 use haypile_replication::from_redis::Resume;
 use haypile_replication::from_redis::commands::Command;
 use haypile_replication::from_redis::rdb::{Key, ValuePart};
-use haypile_replication::from_redis::stream::{Event, Failure, Login, Machine, acknowledge};
+use haypile_replication::from_redis::stream::{Event, Failure};
 use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -31,9 +31,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_secs(1);
-const READ_BYTES: usize = 256 << 10;
-/// Pieces are small because the RDB tokenizer moves the rest of its buffer after each key.
-const PIECE_BYTES: usize = 16 << 10;
 /// A batch ends when it has this many bytes or keys.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_KEYS: usize = 10_000;
@@ -97,7 +94,7 @@ impl<'s> Worker<'s> {
 
     /// Replicates until the import stops or cannot go on.
     pub fn run(mut self) {
-        let _ends = StopOnPanic(self.shared);
+        let _ends = self.shared.stop_on_panic();
         while !self.shared.stops() {
             let Err(ended) = self.connect() else { return };
             self.lag_probe = None;
@@ -123,45 +120,34 @@ impl<'s> Worker<'s> {
             return Err(Ended::Lost(format!("it is a replica now, of {host}:{port}")));
         }
         let stream = self.source.server.connect().map_err(|why| Ended::Lost(why.to_string()))?;
-        RedisLink::with(stream, |link| self.replicate(link))
+        RedisLink::with(&stream, self.resume.clone(), self.listed.is_some(), |link| self.replicate(link))
+            .map_err(Ended::Lost)?
     }
 
-    fn replicate(&mut self, link: &RedisLink) -> Result<(), Ended> {
-        let (mut out, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
-        let login = Login { value_max_bytes: VALUE_MAX_BYTES, ..Login::default() };
-        let mut machine = Machine::new(login, self.resume.clone(), &mut out);
-        if self.listed.is_some() {
-            machine.skip_unsupported();
-        }
+    fn replicate(&mut self, link: &mut RedisLink<'_>) -> Result<(), Ended> {
         while !self.shared.stops() {
-            link.send(&mut out)?;
             let is_checking = self.state().check.as_ref().is_some_and(|check| !check.is_done);
-            let mut count = link.receive(&mut buffer, if is_checking { BUSY } else { QUIET })?;
+            let mut count = link.receive(if is_checking { BUSY } else { QUIET })?;
             // Commands are skipped if their key is covered, so that must not change until the end of the batch.
             let shared = self.shared;
             let _writing = shared.writing.read().unwrap_or_else(PoisonError::into_inner);
             let mut came = 0;
             loop {
-                for piece in buffer[..count].chunks(PIECE_BYTES) {
-                    machine.received(piece);
-                    while let Some(event) = self.next(&mut machine, &mut out)? {
-                        self.take(event, &machine, link, &mut out)?;
-                        if self.step_bytes > BATCH_BYTES
-                            || self.steps.len() + self.doubtful.len() > BATCH_KEYS
-                        {
-                            self.apply_batch()?;
-                        }
+                while let Some(event) = self.next(link)? {
+                    self.take(event, link)?;
+                    if self.step_bytes > BATCH_BYTES || self.steps.len() + self.doubtful.len() > BATCH_KEYS {
+                        self.apply_batch()?;
                     }
                 }
                 came += count;
                 if count == 0 || came > BATCH_BYTES || self.state().phase != Phase::Copying {
                     break;
                 }
-                count = link.receive(&mut buffer, BUSY)?;
+                count = link.receive(BUSY)?;
             }
             self.apply_batch()?;
             if self.state().phase == Phase::Streaming {
-                self.note_position(&machine, link);
+                self.note_position(link);
                 self.measure_lag();
                 self.check_some()?;
             }
@@ -169,8 +155,8 @@ impl<'s> Worker<'s> {
         Ok(())
     }
 
-    fn next(&mut self, machine: &mut Machine, out: &mut Vec<u8>) -> Result<Option<Event>, Ended> {
-        let next = machine.advance(out);
+    fn next(&mut self, link: &mut RedisLink<'_>) -> Result<Option<Event>, Ended> {
+        let next = link.next_event();
         if matches!(next, Err(Failure::Stream(_) | Failure::RdbEnd)) {
             // The same bytes would fail again.
             self.resume = None;
@@ -181,16 +167,10 @@ impl<'s> Worker<'s> {
         })
     }
 
-    fn take(
-        &mut self,
-        event: Event,
-        machine: &Machine,
-        link: &RedisLink,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Ended> {
+    fn take(&mut self, event: Event, link: &mut RedisLink<'_>) -> Result<(), Ended> {
+        let machine = &link.machine;
         match event {
             Event::Copy => {
-                link.copying();
                 (self.resume, self.step_bytes) = (None, 0);
                 self.steps.clear();
                 self.doubtful.clear();
@@ -213,14 +193,14 @@ impl<'s> Worker<'s> {
                 state.phase = Phase::Streaming;
                 state.problem.clear();
                 drop(state);
-                self.note_position(machine, link);
+                self.note_position(link);
                 // The source holds back its stream until it gets this acknowledgement.
-                machine.handed().iter().for_each(|position| acknowledge(position.offset, out));
+                machine.handed().iter().for_each(|position| link.acknowledge(position.offset));
             }
             Event::Command => self.take_command(&machine.command())?,
             Event::Acknowledge { after } => {
                 self.apply_batch()?;
-                acknowledge(after, out);
+                link.acknowledge(after);
             }
         }
         Ok(())
@@ -419,9 +399,9 @@ impl<'s> Worker<'s> {
     }
 
     /// Notes that all commands received so far are applied.
-    fn note_position(&mut self, machine: &Machine, link: &RedisLink) {
-        self.resume = machine.handed().map(|position| Resume {
-            replid: machine.replid().to_owned(),
+    fn note_position(&mut self, link: &RedisLink<'_>) {
+        self.resume = link.machine.handed().map(|position| Resume {
+            replid: link.machine.replid().to_owned(),
             position,
             done_behind: 0,
         });
