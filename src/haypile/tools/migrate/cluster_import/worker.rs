@@ -14,16 +14,15 @@ use crate::tools::migrate::source::redis::client::{
 };
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::source::redis::link::RedisLink;
+use crate::tools::migrate::source::redis::skips::Skips;
 use crate::tools::migrate::source::redis::split::{Effect, Splitter, is_unclear, is_write};
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure, is_final};
 use haypile_base::clock::now_ms;
 use haypile_base::util::locked;
-use haypile_commands::types::dump::foreign;
 use haypile_replication::from_redis::Resume;
 use haypile_replication::from_redis::commands::Command;
 use haypile_replication::from_redis::rdb::{Key, ValuePart};
 use haypile_replication::from_redis::stream::{Event, Failure};
-use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
@@ -60,8 +59,7 @@ pub struct Worker<'s> {
     /// An offset of the source's stream and when it was read, to measure the lag.
     lag_probe: Option<(u64, Instant)>,
     probed: Instant,
-    /// The unsupported values and commands that were skipped. None if they are errors.
-    listed: Option<Listed>,
+    skips: Skips,
 }
 
 impl<'s> Worker<'s> {
@@ -75,6 +73,7 @@ impl<'s> Worker<'s> {
         Worker {
             shared,
             at,
+            skips: Skips::new(skips, format!("{}: ", source.server)),
             source,
             router,
             splitter: Splitter::new(),
@@ -84,7 +83,6 @@ impl<'s> Worker<'s> {
             resume: None,
             lag_probe: None,
             probed: Instant::now(),
-            listed: skips.then(Listed::default),
         }
     }
 
@@ -120,7 +118,7 @@ impl<'s> Worker<'s> {
             return Err(Ended::Lost(format!("it is a replica now, of {host}:{port}")));
         }
         let stream = self.source.server.connect().map_err(|why| Ended::Lost(why.to_string()))?;
-        RedisLink::with(&stream, self.resume.clone(), self.listed.is_some(), |link| self.replicate(link))
+        RedisLink::with(&stream, self.resume.clone(), self.skips.is_on(), |link| self.replicate(link))
             .map_err(Ended::Lost)?
     }
 
@@ -181,10 +179,8 @@ impl<'s> Worker<'s> {
                 state.problem.clear();
             }
             Event::Key => self.take_key(&machine.key()),
-            Event::Skipped if self.listed.is_none() => {
-                self.remark(&format!("left out: {}", machine.skipped()))
-            }
-            Event::Skipped => self.skip(machine.skipped())?,
+            Event::Skipped if !self.skips.is_on() => self.remark(&format!("left out: {}", machine.skipped())),
+            Event::Skipped => self.skips.skip(machine.skipped()).map_err(Ended::Failed)?,
             // The cutover copies them, as they are then.
             Event::Function => {}
             Event::Stream { .. } => {
@@ -224,20 +220,10 @@ impl<'s> Worker<'s> {
     }
 
     fn take_command(&mut self, command: &Command<'_>) -> Result<(), Ended> {
-        let effects = match Unsupported::of(command.name, command.bytes, command.db) {
-            Some(what) => {
-                self.skip(&what)?;
-                match what {
-                    // RESTORE may have replaced a value of another type.
-                    Unsupported::Key { db, key, .. } if command.name.eq_ignore_ascii_case("restore") => {
-                        vec![Effect::Changed(DbKey { db, key })]
-                    }
-                    Unsupported::Command(name) => vec![Effect::Unclear(name)],
-                    _ => Vec::new(),
-                }
-            }
-            None => self.splitter.read(command.bytes, command.db),
-        };
+        let effects = self
+            .skips
+            .split(&mut self.splitter, command.name, command.bytes, command.db)
+            .map_err(Ended::Failed)?;
         let mut state = self.state();
         state.writes += u64::from(is_write(command.name, &effects));
         state.unclear += u64::from(is_unclear(command.name, &effects));
@@ -265,23 +251,11 @@ impl<'s> Worker<'s> {
         Ok(())
     }
 
-    fn skip(&mut self, what: &Unsupported) -> Result<(), Ended> {
-        let listed = self.listed.as_mut().ok_or_else(|| Ended::Failed(what.refusal(SKIP_OPTION)))?;
-        if listed.is_new(what) {
-            println!("{}: left out: {what}", self.source.server);
-        }
-        Ok(())
-    }
-
     /// Like `RedisSource::values`, but keys that are skipped count as missing.
     fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
         let (mut all, offset) = self.source.values(db, keys)?;
-        for (key, value) in keys.iter().zip(&mut all) {
-            if let Some(kind) = value.payload.as_deref().and_then(foreign::type_of)
-                && self.skip(&Unsupported::Key { db, key: key.to_vec(), kind }).is_ok()
-            {
-                *value = KeyValue::default();
-            }
+        if self.skips.is_on() {
+            keys.iter().zip(&mut all).try_for_each(|(key, value)| self.skips.filter(db, key, value))?;
         }
         Ok((all, offset))
     }
@@ -374,7 +348,7 @@ impl<'s> Worker<'s> {
         };
         let mut steps = Vec::new();
         for (name, value) in names.iter().zip(&all) {
-            full_value::replace(name, value, self.listed.is_some(), |step| steps.push(step))
+            full_value::replace(name, value, self.skips.is_on(), |step| steps.push(step))
                 .map_err(Ended::Failed)?;
         }
         let mut refused = BTreeMap::new();
@@ -512,8 +486,8 @@ impl<'s> Worker<'s> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let (theirs, _) = self.values(db, &keys).map_err(|why| why.to_string())?;
         let mut commands = Vec::new();
-        request_values(&keys, true, &mut commands);
-        let ours = read_values(self.router.ask_all(db, &commands, 2 * keys.len())?, 0);
+        let count = request_values(&keys, true, &mut commands);
+        let ours = read_values(self.router.ask_all(db, &commands, count)?);
         let now_ms = now_ms();
         let pairs = keys.iter().zip(theirs.iter().zip(&ours));
         let wrong = pairs.filter(|(_, (theirs, ours))| !compare::is_same(theirs, ours, now_ms));

@@ -10,15 +10,14 @@ use super::side::primary::{Address, Request, is_permanent, lacks_database};
 use super::side::{Answer, Failures, Side};
 use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::compare;
-use crate::tools::migrate::source::SKIP_OPTION;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{KeyValue, read_values, request_values};
+use crate::tools::migrate::source::redis::skips::Skips;
 use crate::tools::migrate::source::redis::split::{Effect, Splitter};
 use crate::tools::migrate::target::by_key::{DbKey, Needs, is_final};
 use dial::client::Reply;
 use haypile_base::clock::now_ms;
-use haypile_commands::types::dump::{foreign, kind};
-use haypile_replication::from_redis::unsupported::{Listed, Unsupported};
+use haypile_commands::types::dump::kind;
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
@@ -68,8 +67,7 @@ pub struct Copier {
     large: HashMap<DbKey, Large>,
     splitter: Splitter,
     keys_at_once: usize,
-    /// What was skipped as unsupported. None if that is an error.
-    listed: Option<Listed>,
+    skips: Skips,
 }
 
 impl Copier {
@@ -94,7 +92,7 @@ impl Copier {
             large: HashMap::new(),
             splitter: Splitter::new(),
             keys_at_once: 16,
-            listed: skips.then(Listed::default),
+            skips: Skips::new(skips, String::new()),
         }
     }
 
@@ -138,38 +136,22 @@ impl Copier {
     }
 
     fn effects(&mut self, write: Write) -> Result<(Vec<Effect>, u64), String> {
-        let (name, bytes, db, done_at) = match write {
-            Write::Command { name, bytes, db, done_at } => (name, bytes, db, done_at),
+        Ok(match write {
+            Write::Command { name, bytes, db, done_at } => {
+                (self.skips.split(&mut self.splitter, &name, &bytes, db)?, done_at)
+            }
             Write::Keys(keys) => {
                 if self.unnamed.len() < UNNAMED_MAX {
                     keys.names.iter().for_each(|name| _ = self.unnamed.remove(name));
                 }
-                return Ok((keys.names.into_iter().map(Effect::Changed).collect(), u64::MAX));
+                (keys.names.into_iter().map(Effect::Changed).collect(), u64::MAX)
             }
             Write::Record(body) => {
                 let is_large =
                     |name: &DbKey| self.large.get(name).is_some_and(|large| large.read_at.is_some());
-                return Ok((record::effects(body, is_large)?, u64::MAX));
+                (record::effects(body, is_large)?, u64::MAX)
             }
-        };
-        let Some(what) = Unsupported::of(&name, &bytes, db) else {
-            return Ok((self.splitter.read(&bytes, db), done_at));
-        };
-        self.skip(&what)?;
-        let effects = match what {
-            // It may have replaced a value of another type.
-            Unsupported::Key { db, key, .. } if name == "RESTORE" => vec![Effect::Changed(DbKey { db, key })],
-            Unsupported::Command(name) => vec![Effect::Unclear(name)],
-            _ => Vec::new(),
-        };
-        Ok((effects, done_at))
-    }
-
-    fn skip(&mut self, what: &Unsupported) -> Result<(), String> {
-        if self.listed.as_mut().ok_or_else(|| what.refusal(SKIP_OPTION))?.is_new(what) {
-            println!("left out: {what}");
-        }
-        Ok(())
+        })
     }
 
     fn changed(&mut self, name: DbKey) {
@@ -276,10 +258,7 @@ impl Copier {
                 }
             };
             bytes += value.payload.as_ref().map_or(0, Vec::len);
-            if let Some(kind) = value.payload.as_deref().and_then(foreign::type_of) {
-                self.skip(&Unsupported::Key { db: name.db, key: name.key.clone(), kind })?;
-                value = KeyValue::default();
-            }
+            self.skips.filter(name.db, &name.key, &mut value)?;
             self.note_read(name, &value, read_at);
             match held.get(at).and_then(Option::as_ref) {
                 Some(held) if self.may_stay(held, &value) => continue,
@@ -326,7 +305,7 @@ impl Copier {
                 Err(ended) => return Err(ended.why()),
             }
         }
-        self.target.store(values, self.listed.is_some())
+        self.target.store(values, self.skips.is_on())
     }
 
     fn note_read(&mut self, name: &DbKey, value: &KeyValue, read_at: ReadAt) {
@@ -364,19 +343,12 @@ fn sizes(side: &mut dyn Side, names: &[DbKey]) -> Vec<usize> {
 fn read(side: &mut dyn Side, names: &[DbKey]) -> Vec<Result<(KeyValue, ReadAt), String>> {
     let tells_expiry = side.tells_expiry();
     let request = |name| {
-        let mut request = Request { name, commands: Vec::new(), count: 2 };
-        request_values(&[&name.key], tells_expiry, &mut request.commands);
-        if !tells_expiry {
-            request.push(&["TIME"]);
-        }
+        let mut request = Request::empty(name);
+        request.count = request_values(&[&name.key], tells_expiry, &mut request.commands);
         request
     };
     let value = |answer: Result<Answer, String>| match answer {
-        Ok(Answer { replies, from, offset }) => {
-            let time = |at: usize| replies.get(2)?.items().get(at)?.text().parse::<u64>().ok();
-            let from_ms = time(0).zip(time(1)).map_or(0, |(seconds, micros)| seconds * 1000 + micros / 1000);
-            Ok((read_values(replies, from_ms).remove(0), Some((from, offset))))
-        }
+        Ok(Answer { replies, from, offset }) => Ok((read_values(replies).remove(0), Some((from, offset)))),
         Err(why) if lacks_database(&why) => Ok((KeyValue::default(), None)),
         Err(why) => Err(why),
     };

@@ -212,14 +212,9 @@ impl RedisSource {
     /// The values of these keys of one database, and the offset at which they were read.
     pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
         let mut commands = Vec::new();
-        request_values(keys, self.tells_expiry, &mut commands);
-        put(&[b"TIME"], &mut commands);
-        let (mut replies, offset) = self.atomically(db, &commands, 2 * keys.len() + 1)?;
-        let time = replies.pop().unwrap_or(Reply::Nil);
-        let part =
-            |at: usize| time.items().get(at).and_then(|part| part.text().parse::<u64>().ok()).unwrap_or(0);
-        let now_ms = if self.tells_expiry { 0 } else { part(0) * 1000 + part(1) / 1000 };
-        let value = read_values(replies, now_ms);
+        let count = request_values(keys, self.tells_expiry, &mut commands);
+        let (replies, offset) = self.atomically(db, &commands, count)?;
+        let value = read_values(replies);
         let bytes: usize = value.iter().filter_map(|value| value.payload.as_ref()).map(Vec::len).sum();
         self.keys = if bytes > KEYS_BYTES { (self.keys / 4).max(1) } else { (self.keys * 2).min(KEYS_MAX) };
         Ok((value, offset))
@@ -255,17 +250,23 @@ fn put(words: &[&[u8]], out: &mut Vec<u8>) {
     encode::command(words.iter().copied(), out);
 }
 
-/// Appends two commands for each key. `read_values` takes their replies.
-pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) {
+/// Appends two commands for each key, and TIME if the expiry times are relative. Returns the number of commands.
+pub fn request_values(keys: &[&[u8]], tells_expiry: bool, out: &mut Vec<u8>) -> usize {
     let expiry: &[u8] = if tells_expiry { b"PEXPIRETIME" } else { b"PTTL" };
     for key in keys {
         put(&[b"DUMP", key], out);
         put(&[expiry, key], out);
     }
+    if !tells_expiry {
+        put(&[b"TIME"], out);
+    }
+    2 * keys.len() + usize::from(!tells_expiry)
 }
 
-/// `from_ms` is the time to which the replies' expiry times are relative.
-pub fn read_values(replies: Vec<Reply>, from_ms: u64) -> Vec<KeyValue> {
+/// Takes the replies to `request_values`.
+pub fn read_values(replies: Vec<Reply>) -> Vec<KeyValue> {
+    let time = |at: usize| replies.as_chunks::<2>().1.first()?.items().get(at)?.text().parse::<u64>().ok();
+    let from_ms = time(0).zip(time(1)).map_or(0, |(seconds, micros)| seconds * 1000 + micros / 1000);
     let (mut value, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
     while let (Some(dump), Some(expiry)) = (replies.next(), replies.next()) {
         let expire_ms = match expiry {
@@ -309,8 +310,12 @@ mod tests {
     #[test]
     fn keys_are_read_with_their_expiry() {
         let text = |text: &str| Reply::Text(text.into());
-        let replies = vec![text("a"), Reply::Int(-1), text("b"), Reply::Int(5), Reply::Nil, Reply::Int(-2)];
+        let mut replies =
+            vec![text("a"), Reply::Int(-1), text("b"), Reply::Int(5), Reply::Nil, Reply::Int(-2)];
         let value = |payload: &str, expire_ms| KeyValue { payload: Some(payload.into()), expire_ms };
-        assert_eq!(read_values(replies, 100), [value("a", None), value("b", Some(105)), KeyValue::default()]);
+        let expected = |expire_ms| [value("a", None), value("b", Some(expire_ms)), KeyValue::default()];
+        assert_eq!(read_values(replies.clone()), expected(5));
+        replies.push(Reply::Array(vec![text("2"), text("100999")]));
+        assert_eq!(read_values(replies), expected(2_105));
     }
 }

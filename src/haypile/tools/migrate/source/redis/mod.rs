@@ -5,4 +5,5 @@ pub mod client;
 pub mod codis;
 pub mod full_value;
 pub mod link;
+pub mod skips;
 pub mod split;
