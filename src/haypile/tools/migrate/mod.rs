@@ -11,6 +11,7 @@
 //! | `pika_sync` | replicates a running Pika into a node or a cluster |
 //! | `compare`, `libraries` | whether a key is the same on both sides; the functions of a server |
 //! | `claimed` | the databases of a target that a migration may change |
+//! | `cutover` | the pause of the old servers while clients switch |
 //! | `mirror` | keeps a cluster or a node equal to a Redis Cluster or a Redis without PSYNC, or a Redis equal to a cluster |
 //! | `import`, `export`, `cluster_import`, `cluster_export` | the commands |
 //!
@@ -57,6 +58,7 @@ pub mod cluster_export;
 pub mod cluster_import;
 mod compare;
 mod counts;
+mod cutover;
 pub mod export;
 pub mod import;
 mod libraries;

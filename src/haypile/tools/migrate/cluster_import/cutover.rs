@@ -3,24 +3,17 @@
 
 use super::shared::{Comparison, Phase, SourceState};
 use super::{Import, POLL_EVERY, begin, functions};
+use crate::tools::migrate::cutover::{CATCH_UP_WAIT, LAST_COMPARISON, Source, announce};
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::RedisSource;
 use crate::tools::migrate::source::redis::codis;
+use dial::access::Server;
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long a pause lasts, and how often it is renewed. So writes resume by themselves if this program dies.
-const PAUSE: Duration = Duration::from_secs(30);
-const PAUSE_EVERY: Duration = Duration::from_secs(10);
-/// The pause after the import has finished, so that nothing is written to the sources while clients switch.
-const LAST_PAUSE: Duration = Duration::from_secs(3600);
-/// The longest time that clients wait for the cluster to catch up, and for each of the last comparisons. If scripts
-/// have run, these comparisons have no limit.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
-const LAST_CHECK: Duration = Duration::from_secs(3);
 /// A source that cannot pause writes must have had none for this long.
 const QUIET: Duration = Duration::from_secs(3);
 const COMPARISONS_MAX: usize = 5;
@@ -35,11 +28,7 @@ type Disruptions = (u32, u64, u64);
 
 impl Import<'_> {
     pub fn finish(&mut self) -> Result<(), Ended> {
-        let done = self.cut_over();
-        if done.is_err() {
-            self.unpause();
-        }
-        done
+        self.cut_over().inspect_err(|_| self.pause.release())
     }
 
     fn cut_over(&mut self) -> Result<(), Ended> {
@@ -54,7 +43,7 @@ impl Import<'_> {
         let began = Instant::now();
         self.catch_up()?;
         let writes = self.writes();
-        let until = (self.unclear() == unclear).then(|| Instant::now() + LAST_CHECK);
+        let until = (self.unclear() == unclear).then(|| Instant::now() + LAST_COMPARISON);
         if until.is_none() {
             println!("scripts have run meanwhile: comparing all keys again, while the clients' writes wait");
         }
@@ -74,12 +63,11 @@ impl Import<'_> {
             return Err(Ended::Lost("the Codis has moved slots meanwhile".into()));
         }
         functions::copy(&mut self.sources, &mut self.router, self.options.replace);
-        self.renew_pause()?;
-        pause(&mut self.sources, LAST_PAUSE).map_err(Ended::Lost)?;
+        self.pause.finish(&mut self.sources)?;
         if !self.marker.remove(&mut self.router).map_err(Ended::Lost)? {
             return Err(overtaken());
         }
-        self.print_summary(&compared, began.elapsed());
+        self.print_summary(&compared, began);
         Ok(())
     }
 
@@ -161,12 +149,11 @@ impl Import<'_> {
         // A pause of one millisecond shows which sources support it.
         let mut others = Vec::new();
         for (at, source) in self.sources.iter_mut().enumerate() {
-            if let Err(why) = source.pause(Duration::from_millis(1)) {
+            if let Err(why) = source.ask_to_pause(Duration::from_millis(1)) {
                 println!("{} cannot hold the writes of its clients: {why}", source.server);
                 others.push(at);
             }
         }
-        self.some_can_pause = others.len() < self.sources.len();
         if !others.is_empty() {
             println!("Stop the clients that write there, and type finish again");
             self.wait(None, "", |import| import.typed.swap(false, Ordering::Relaxed))?;
@@ -179,20 +166,7 @@ impl Import<'_> {
                 since.elapsed() > QUIET
             })?;
         }
-        self.renew_pause()
-    }
-
-    fn renew_pause(&mut self) -> Result<(), Ended> {
-        renew_pause(&mut self.paused, &mut self.sources).map_err(Ended::Lost)
-    }
-
-    fn unpause(&mut self) {
-        if self.paused.take().is_some() {
-            for source in &mut self.sources {
-                // If this fails, the pause ends by itself.
-                let _ = source.unpause();
-            }
-        }
+        self.pause.begin(&mut self.sources)
     }
 
     /// Waits until the cluster has all that was written before the pause.
@@ -231,13 +205,13 @@ impl Import<'_> {
             if limit.is_some_and(|limit| Instant::now() > limit) {
                 return Err(Ended::Lost(what.to_owned()));
             }
-            keep_paused(&mut self.paused, &mut self.sources).map_err(Ended::Lost)?;
+            self.pause.keep(&mut self.sources).map_err(Ended::Lost)?;
             sleep(POLL_EVERY);
         }
         Ok(())
     }
 
-    fn print_summary(&mut self, compared: &[(u64, u64)], waited: Duration) {
+    fn print_summary(&mut self, compared: &[(u64, u64)], began: Instant) {
         for (source, (compared, _)) in self.sources.iter_mut().zip(compared) {
             let keys: u64 = source.info().map_or(0, |info| info.databases().values().sum());
             println!(
@@ -245,11 +219,8 @@ impl Import<'_> {
                 source.server
             );
         }
-        println!(
-            "Everything is in the cluster; writes have waited for {:.1} seconds. Send the clients there now.",
-            waited.as_secs_f64()
-        );
-        if self.some_can_pause {
+        announce("the cluster", began);
+        if self.pause.holds_any() {
             println!(
                 "The old servers hold writes for another hour. To go back to them instead: CLIENT UNPAUSE at each"
             );
@@ -257,33 +228,16 @@ impl Import<'_> {
     }
 }
 
-/// Renews the pause of writes if there is one. The caller must do so regularly.
-pub fn keep_paused(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
-    match paused.is_some_and(|since| since.elapsed() > PAUSE_EVERY) {
-        true => renew_pause(paused, sources),
-        false => Ok(()),
+impl Source for RedisSource {
+    fn server(&self) -> &Server {
+        &self.server
     }
-}
 
-/// Pauses writes, or renews the pause. Fails if it had already run out, because clients may then have written
-/// unnoticed.
-fn renew_pause(paused: &mut Option<Instant>, sources: &mut [RedisSource]) -> Result<(), String> {
-    let before = paused.replace(Instant::now());
-    pause(sources, PAUSE)?;
-    match before.is_some_and(|since| since.elapsed() > PAUSE) {
-        true => Err("it has taken so long that clients write again".into()),
-        false => Ok(()),
-    }
-}
-
-fn pause(sources: &mut [RedisSource], time: Duration) -> Result<(), String> {
-    for source in sources {
-        // A source that answers PING merely cannot pause, which `pause_writes` has reported.
-        if let Err(why) = source.pause(time)
-            && source.ask(&[b"PING"]).is_err()
-        {
-            return Err(format!("{}: {why}", source.server));
+    fn pause(&mut self, time: Duration) -> Result<bool, String> {
+        match self.ask_to_pause(time) {
+            Ok(()) => Ok(true),
+            // A source that answers PING merely cannot pause, which `pause_writes` has reported.
+            Err(why) => self.ask(&[b"PING"]).map(|_| false).map_err(|_| format!("{}: {why}", self.server)),
         }
     }
-    Ok(())
 }

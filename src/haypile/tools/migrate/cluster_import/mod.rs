@@ -25,6 +25,7 @@ mod stale_keys;
 mod trial;
 mod worker;
 
+use super::cutover::{Pause, has_finished};
 use super::import::sync_into_cluster;
 use super::mirror::{self, Choices};
 use super::pika_sync::PikaSync;
@@ -108,10 +109,7 @@ struct Import<'s> {
     /// Whether the operator has typed `finish`.
     typed: Arc<AtomicBool>,
     reporter: Reporter,
-    /// When the sources were last told to pause their clients' writes.
-    paused: Option<Instant>,
-    /// Whether any source can pause writes.
-    some_can_pause: bool,
+    pause: Pause,
 }
 
 /// Runs `haypile cluster import`.
@@ -165,8 +163,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
             marker,
             marker_checked: Instant::now(),
             typed: typed(),
-            paused: None,
-            some_can_pause: true,
+            pause: Pause::default(),
         };
         let done = import.run();
         shared.stops.store(true, Ordering::Relaxed);
@@ -187,13 +184,7 @@ impl Import<'_> {
                     );
                     return Ok(ExitCode::FAILURE);
                 }
-                Err(Ended::Failed(why)) => return Err(why),
-                Err(Ended::Lost(why)) if self.options.finish => return Err(why),
-                Err(Ended::Lost(why)) => {
-                    println!(
-                        "not finished: {why}\nNothing has changed for clients. Type finish to try again"
-                    );
-                }
+                Err(ended) => return Err(ended.why()),
             }
         }
     }
@@ -216,7 +207,7 @@ impl Import<'_> {
             return Ok(false);
         }
         self.typed.store(false, Ordering::Relaxed);
-        self.finish().map(|()| true)
+        has_finished(self.finish(), self.options.finish)
     }
 
     /// Fails if the import cannot go on, and reports its progress.
@@ -292,7 +283,7 @@ impl Import<'_> {
             sources: &mut self.sources,
             dbs: &tables,
             except: &DbKey { db: 0, key: KEY.into() },
-            paused: &mut self.paused,
+            pause: &mut self.pause,
         };
         search.run(until)
     }

@@ -4,8 +4,8 @@
 //! create a key again at any moment. So no worker writes while keys are removed, and each worker learns the offset of
 //! its source's stream at which the key did not exist.
 
-use super::cutover::keep_paused;
 use super::shared::Shared;
+use crate::tools::migrate::cutover::Pause;
 use crate::tools::migrate::source::redis::client::{RedisSource, parse_scan};
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Needs, Step, StepFailure};
 use crate::tools::operator::Problem;
@@ -25,8 +25,7 @@ pub struct StaleKeySearch<'s> {
     pub dbs: &'s [u32],
     /// The import's own key, which no source has.
     pub except: &'s DbKey,
-    /// When the pause of the sources' writes was last renewed, if there is one.
-    pub paused: &'s mut Option<Instant>,
+    pub pause: &'s mut Pause,
 }
 
 impl StaleKeySearch<'_> {
@@ -40,7 +39,7 @@ impl StaleKeySearch<'_> {
                 let (next, mut keys) = parse_scan(&page)?;
                 keys.retain(|key| self.except.db != *db || self.except.key != *key);
                 removed += self.remove(*db, &keys)?;
-                keep_paused(self.paused, self.sources)?;
+                self.pause.keep(self.sources)?;
                 if next == b"0" {
                     break;
                 }

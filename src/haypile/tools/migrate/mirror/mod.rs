@@ -36,6 +36,7 @@ mod pending;
 mod quiet_cutover;
 mod side;
 
+use super::cutover::has_finished;
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
 use super::source::redis::client::{forbids_command, lacks_command, parse_scan};
@@ -249,13 +250,8 @@ fn follow(
                 true => quiet_cutover::finish(follower, trust_events, &mut verified),
                 false => cutover::finish(follower),
             };
-            match done {
-                Err(Ended::Lost(why)) if !finishes => {
-                    println!(
-                        "not finished: {why}\nNothing has changed for clients. Type finish to try again"
-                    );
-                }
-                done => return done,
+            if has_finished(done, finishes)? {
+                return Ok(());
             }
         }
         let due = Instant::now() + MEASURE_EVERY;

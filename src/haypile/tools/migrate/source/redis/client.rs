@@ -237,12 +237,8 @@ impl RedisSource {
     }
 
     /// Pauses the writes of the server's clients, but not their reads. Needs Redis 6.2.
-    pub fn pause(&mut self, time: Duration) -> Result<(), SourceError> {
+    pub fn ask_to_pause(&mut self, time: Duration) -> Result<(), SourceError> {
         self.ask(&[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
-    }
-
-    pub fn unpause(&mut self) -> Result<(), SourceError> {
-        self.ask(&[b"CLIENT", b"UNPAUSE"]).map(drop)
     }
 }
 
