@@ -6,8 +6,6 @@ use dial::client::Reply;
 use haypile_replication::from_redis::rdb::readable;
 use std::collections::BTreeSet;
 
-const IN_MARKER: &str = " db=";
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claimed(BTreeSet<u32>);
 
@@ -15,17 +13,6 @@ impl Claimed {
     /// Database 0 is always among them, because it has the migration's marker.
     pub fn new(dbs: impl IntoIterator<Item = u32>) -> Claimed {
         Claimed(dbs.into_iter().chain([0]).collect())
-    }
-
-    /// What a marker ends with, so that a repeat knows which keys are its own.
-    pub fn in_marker(&self) -> String {
-        self.0.iter().filter(|db| **db > 0).map(|db| format!("{IN_MARKER}{db}")).collect()
-    }
-
-    /// Splits a marker's text into what stands before `in_marker`, and those databases.
-    pub fn split_marker(text: &str) -> (&str, Claimed) {
-        let mut parts = text.split(IN_MARKER);
-        (parts.next().unwrap_or_default(), Claimed::new(parts.filter_map(|db| db.parse().ok())))
     }
 
     pub fn has(&self, db: u32) -> bool {

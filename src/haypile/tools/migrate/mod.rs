@@ -10,7 +10,7 @@
 //! | `counts` | the summary of an import |
 //! | `pika_sync` | replicates a running Pika into a node or a cluster |
 //! | `compare`, `libraries` | whether a key is the same on both sides; the functions of a server |
-//! | `claimed` | the databases of a target that a migration may change |
+//! | `claimed`, `marker` | the databases of a target that a migration may change; the key there that names it |
 //! | `cutover` | the pause of the old servers while clients switch |
 //! | `mirror` | keeps a cluster or a node equal to a Redis Cluster or a Redis without PSYNC, or a Redis equal to a cluster |
 //! | `import`, `export`, `cluster_import`, `cluster_export` | the commands |
@@ -62,6 +62,7 @@ mod cutover;
 pub mod export;
 pub mod import;
 mod libraries;
+mod marker;
 mod mirror;
 mod pika_sync;
 mod source;

@@ -2,7 +2,7 @@
 
 use super::{Options, functions, trial};
 use crate::tools::migrate::claimed::Claimed;
-use crate::tools::migrate::mirror::marker;
+use crate::tools::migrate::marker::{self, IMPORT, Marker};
 use crate::tools::migrate::source::redis::client::{Info, RedisSource};
 use crate::tools::migrate::source::redis::codis;
 use crate::tools::migrate::target::by_key::KeyRouter;
@@ -15,66 +15,9 @@ use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The key in the cluster's first table that names the running import.
-pub const KEY: &str = marker::IMPORT;
 /// How long FLUSHDB is retried, which fails while the cluster elects a primary.
 const EMPTY_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// The value of `KEY`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImportMarker {
-    /// A random id of this process.
-    run: String,
-    /// The addresses of the sources.
-    from: String,
-    /// As of the start.
-    claimed: Claimed,
-}
-
-impl ImportMarker {
-    fn new(sources: &[RedisSource], claimed: &Claimed) -> ImportMarker {
-        let mut from: Vec<String> = sources.iter().map(|source| source.server.to_string()).collect();
-        from.sort_unstable();
-        ImportMarker {
-            run: format!("{:016x}", fastrand::u64(..)),
-            from: from.join(" "),
-            claimed: claimed.clone(),
-        }
-    }
-
-    pub fn read(router: &mut KeyRouter) -> Result<Option<ImportMarker>, String> {
-        let text = router.ask(0, &[b"GET", KEY.as_bytes()])?.text();
-        let (text, claimed) = Claimed::split_marker(&text);
-        Ok(text.split_once(' ').map(|(run, from)| ImportMarker {
-            run: run.to_owned(),
-            from: from.to_owned(),
-            claimed,
-        }))
-    }
-
-    fn text(&self) -> String {
-        format!("{} {}{}", self.run, self.from, self.claimed.in_marker())
-    }
-
-    fn write(&self, router: &mut KeyRouter) -> Result<(), String> {
-        router.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes()]).map(drop)
-    }
-
-    /// Replaces the marker of another import, which then cannot finish. False if that import has just finished.
-    fn replace(&self, router: &mut KeyRouter) -> Result<bool, String> {
-        match router.ask(0, &[b"SET", KEY.as_bytes(), self.text().as_bytes(), b"XX"]) {
-            // The cluster must be emptied anyway, which frees space.
-            Err(why) if matches!(Refusal::of(&why), Refusal::DiskFull | Refusal::Oom) => Ok(true),
-            said => Ok(said?.text() == "OK"),
-        }
-    }
-
-    /// False if another import has replaced the marker.
-    pub fn remove(&self, router: &mut KeyRouter) -> Result<bool, String> {
-        Ok(router.ask(0, &[b"DELVX", KEY.as_bytes(), self.text().as_bytes()])?.number() == 1)
-    }
-}
 
 pub struct Begun {
     pub view: View,
@@ -82,8 +25,7 @@ pub struct Begun {
     pub sources: Vec<RedisSource>,
     /// How many keys each source has.
     pub keys: Vec<u64>,
-    pub marker: ImportMarker,
-    pub claimed: Claimed,
+    pub marker: Marker,
 }
 
 pub fn begin(options: &Options) -> Result<Begun, String> {
@@ -108,7 +50,7 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         }
         for db in info.databases().into_keys().filter(|db| !tables.contains(db)) {
             // The first command in a database adds its table.
-            let added = router.ask(db, &[b"EXISTS", KEY.as_bytes()]);
+            let added = router.ask(db, &[b"EXISTS", IMPORT.as_bytes()]);
             added.map_err(|why| format!("{name} has keys in database {db}, and the cluster says: {why}"))?;
         }
         if let Some(other) = runs.insert(info.field("run_id").to_owned(), name.clone()) {
@@ -119,14 +61,17 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
         sources.push(source);
     }
     functions::examine(&mut sources, &mut router, options.replace);
-    let claimed = Claimed::new(dbs);
-    let marker = ImportMarker::new(&sources, &claimed);
+    let mut from: Vec<String> = sources.iter().map(|source| source.server.to_string()).collect();
+    from.sort_unstable();
+    let mut marker = Marker::new(Some(from.join(" ")));
+    marker.claimed = Claimed::new(dbs);
     match found_keys(&mut router, &tables, &marker)? {
         Found::Nothing => {}
         Found::Own(dbs) => {
             // It names the earlier attempt's tables until they are empty.
-            let marker = ImportMarker { claimed: Claimed::new(dbs.clone()), ..marker.clone() };
-            if !marker.replace(&mut router)? && !options.replace {
+            let mut marker = marker.clone();
+            marker.claimed = Claimed::new(dbs.clone());
+            if !replace_marker(&mut router, &marker)? && !options.replace {
                 return Err("another program has just finished the same import".into());
             }
             println!("beginning anew what was begun before");
@@ -144,12 +89,21 @@ pub fn begin(options: &Options) -> Result<Begun, String> {
                 read.map_err(|why| format!("{server}: {why}. Nothing was dropped"))?;
             }
             println!("dropping what is in the cluster");
-            marker.replace(&mut router)?;
+            replace_marker(&mut router, &marker)?;
             empty(&mut router, &tables)?;
         }
     }
-    marker.write(&mut router)?;
-    Ok(Begun { view, nodes, sources, keys, marker, claimed })
+    router.ask(0, &[b"SET", IMPORT.as_bytes(), marker.text().as_bytes()])?;
+    Ok(Begun { view, nodes, sources, keys, marker })
+}
+
+/// Replaces the marker of another import, which then cannot finish. False if that import has just finished.
+fn replace_marker(router: &mut KeyRouter, marker: &Marker) -> Result<bool, String> {
+    match router.ask(0, &[b"SET", IMPORT.as_bytes(), marker.text().as_bytes(), b"XX"]) {
+        // The cluster must be emptied anyway, which frees space.
+        Err(why) if matches!(Refusal::of(&why), Refusal::DiskFull | Refusal::Oom) => Ok(true),
+        said => Ok(said?.text() == "OK"),
+    }
 }
 
 /// Whether a server can be a source.
@@ -185,12 +139,13 @@ enum Found {
     Others(String),
 }
 
-fn found_keys(router: &mut KeyRouter, tables: &[u32], marker: &ImportMarker) -> Result<Found, String> {
-    let before = ImportMarker::read(router)?;
-    if let Some(other) = before.as_ref().filter(|before| before.from != marker.from) {
-        return Ok(Found::Others(format!("keys of another import, from {}", other.from)));
+fn found_keys(router: &mut KeyRouter, tables: &[u32], marker: &Marker) -> Result<Found, String> {
+    let before = router.ask(0, &[b"GET", IMPORT.as_bytes()])?.text();
+    let (from, claimed) = Marker::parse(&before);
+    if let Some(other) = from.filter(|_| from != marker.from.as_deref()) {
+        return Ok(Found::Others(format!("keys of another import, from {other}")));
     }
-    let is_own = |db: &u32| before.as_ref().is_some_and(|before| before.claimed.has(*db));
+    let is_own = |db: &u32| from.is_some() && claimed.has(*db);
     let (own, others): (Vec<u32>, Vec<u32>) = tables.iter().copied().partition(is_own);
     for db in others {
         if let Reply::Text(key) = router.ask(db, &[b"RANDOMKEY"])? {

@@ -2,8 +2,9 @@
 //! switch to the cluster. Until then, the import can be abandoned without harm.
 
 use super::shared::{Comparison, Phase, SourceState};
-use super::{Import, POLL_EVERY, begin, functions};
+use super::{Import, POLL_EVERY, functions};
 use crate::tools::migrate::cutover::{CATCH_UP_WAIT, LAST_COMPARISON, Source, announce};
+use crate::tools::migrate::marker::IMPORT;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::RedisSource;
 use crate::tools::migrate::source::redis::codis;
@@ -19,7 +20,7 @@ const QUIET: Duration = Duration::from_secs(3);
 const COMPARISONS_MAX: usize = 5;
 
 pub fn overtaken() -> Ended {
-    Ended::Failed(format!("another program imports into this cluster: it has changed {}", begin::KEY))
+    Ended::Failed(format!("another program imports into this cluster: it has changed {IMPORT}"))
 }
 
 /// Counters of events that may have lost or repeated writes: the epoch of the cluster's map, the lost connections to
@@ -64,7 +65,8 @@ impl Import<'_> {
         }
         functions::copy(&mut self.sources, &mut self.router, self.options.replace);
         self.pause.finish(&mut self.sources)?;
-        if !self.marker.remove(&mut self.router).map_err(Ended::Lost)? {
+        let removed = self.router.ask(0, &[b"DELVX", IMPORT.as_bytes(), self.marker.text().as_bytes()]);
+        if removed.map_err(Ended::Lost)?.number() != 1 {
             return Err(overtaken());
         }
         self.print_summary(&compared, began);

@@ -27,13 +27,14 @@ mod worker;
 
 use super::cutover::{Pause, has_finished};
 use super::import::sync_into_cluster;
+use super::marker::{IMPORT, Marker};
 use super::mirror::{self, Choices};
 use super::pika_sync::PikaSync;
 use super::source::link::Ended;
 use super::source::redis::client::RedisSource;
 use super::target::by_key::{DbKey, KeyRouter};
 use crate::tools::operator::{stop_on_signal, typed};
-use begin::{Begun, ImportMarker, KEY};
+use begin::Begun;
 use dial::access::Server;
 use haypile_base::util::locked;
 use haypile_cluster::cli::ClusterArgs;
@@ -104,7 +105,7 @@ struct Import<'s> {
     /// Clients for the main thread. Each worker has connections of its own.
     sources: Vec<RedisSource>,
     router: KeyRouter,
-    marker: ImportMarker,
+    marker: Marker,
     marker_checked: Instant,
     /// Whether the operator has typed `finish`.
     typed: Arc<AtomicBool>,
@@ -136,8 +137,8 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
             return Err(format!("{server} is followed without PSYNC, and then it must be the only source"));
         }
     }
-    let Begun { view, nodes, sources, marker, keys, claimed } = begin::begin(options)?;
-    let shared = Shared::new(sources.len(), claimed);
+    let Begun { view, nodes, sources, marker, keys } = begin::begin(options)?;
+    let shared = Shared::new(sources.len(), marker.claimed.clone());
     stop_on_signal(&shared.stops)?;
     let nodes: Arc<[Server]> = nodes.into();
     thread::scope(|scope| {
@@ -231,8 +232,8 @@ impl Import<'_> {
         if self.marker_checked.elapsed() > MARKER_CHECK_EVERY {
             self.marker_checked = Instant::now();
             // If the cluster is unreachable, another import cannot have begun there either.
-            if let Ok(there) = ImportMarker::read(&mut self.router)
-                && there.as_ref() != Some(&self.marker)
+            if let Ok(there) = self.router.ask(0, &[b"GET", IMPORT.as_bytes()])
+                && there.text() != self.marker.text()
             {
                 return Err(cutover::overtaken());
             }
@@ -282,7 +283,7 @@ impl Import<'_> {
             router: &mut self.router,
             sources: &mut self.sources,
             dbs: &tables,
-            except: &DbKey { db: 0, key: KEY.into() },
+            except: &self.marker.name(),
             pause: &mut self.pause,
         };
         search.run(until)

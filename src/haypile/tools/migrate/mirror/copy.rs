@@ -10,6 +10,7 @@ use super::side::primary::{Address, Request, is_permanent, lacks_database};
 use super::side::{Answer, Failures, Side};
 use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::compare;
+use crate::tools::migrate::marker::Marker;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{KeyValue, read_values, request_values};
 use crate::tools::migrate::source::redis::skips::Skips;
@@ -71,12 +72,7 @@ pub struct Copier {
 }
 
 impl Copier {
-    pub fn new(
-        source: Box<dyn Side>,
-        target: Box<dyn Side>,
-        (marker, claimed): (DbKey, Claimed),
-        skips: bool,
-    ) -> Copier {
+    pub fn new(source: Box<dyn Side>, target: Box<dyn Side>, marker: &Marker, skips: bool) -> Copier {
         Copier {
             source,
             target,
@@ -87,8 +83,8 @@ impl Copier {
             differences: 0,
             unnamed: HashSet::new(),
             failing_since: Instant::now(),
-            marker,
-            claimed,
+            marker: marker.name(),
+            claimed: marker.claimed.clone(),
             large: HashMap::new(),
             splitter: Splitter::new(),
             keys_at_once: 16,

@@ -4,9 +4,9 @@
 use super::activity::Activity;
 use super::copy::Copier;
 use super::feed::Feed;
-use super::marker::Marker;
 use super::side::Role;
 use super::side::primary::{Address, is_permanent};
+use crate::tools::migrate::marker::Marker;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::parse_scan;
 use crate::tools::migrate::target::by_key::DbKey;

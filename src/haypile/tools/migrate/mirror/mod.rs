@@ -15,7 +15,7 @@
 //! | `feed` | the replication links or subscriptions to the source's primaries |
 //! | `side` | a cluster or a Redis, as a client sees it |
 //! | `pending` | the keys that have to be copied |
-//! | `marker` | the key that names the running program, and what is refused at the start |
+//! | `claim` | sets and checks the marker, and what is refused at the start |
 //! | `copy` | copies and compares keys |
 //! | `follow` | the main loop |
 //! | `activity` | the writes that a Redis counts |
@@ -27,16 +27,17 @@
 //! beginning, then each key that differs is pending, or will be named by a link. Only keyspace events may miss some.
 
 mod activity;
+mod claim;
 mod copy;
 mod cutover;
 mod feed;
 mod follow;
-pub mod marker;
 mod pending;
 mod quiet_cutover;
 mod side;
 
 use super::cutover::has_finished;
+use super::marker::Marker;
 use super::source::SKIP_OPTION;
 use super::source::link::Ended;
 use super::source::redis::client::{forbids_command, lacks_command, parse_scan};
@@ -48,7 +49,6 @@ use dial::client::Failure;
 use feed::Protocol;
 use follow::Follower;
 use haypile_cluster::cli::ClusterArgs;
-use marker::Marker;
 use side::haypile::Haypile;
 use side::node::Node;
 use side::primary::Request;
@@ -118,7 +118,8 @@ fn import(
             "{server} is followed without PSYNC, by its keyspace events: notify-keyspace-events must be KEA there"
         );
     }
-    let marker = Marker::of_import(&server, source.fingerprint());
+    // While the address and the fingerprint are the same, the source has lost no keys.
+    let marker = Marker::new(Some(format!("{server} {:016x}", source.fingerprint())));
     for index in source.search_indexes()? {
         if !choices.skip_unsupported {
             return Err(format!(
@@ -127,7 +128,7 @@ fn import(
         }
         println!("left out: search index {index}");
     }
-    if choices.replace && !choices.skip_unsupported && !marker::random_keys(&mut *target)?.is_empty() {
+    if choices.replace && !choices.skip_unsupported && !claim::random_keys(&mut *target)?.is_empty() {
         println!("checking the types of all keys, before anything is dropped");
         let known = [&TYPES[..], &MODULE_TYPES.map(|(kind, _)| kind)].concat();
         if let Some(key) = key_of_other_type(&mut source, &known)? {
@@ -185,7 +186,7 @@ fn key_of_other_type(source: &mut dyn Side, known: &[&str]) -> Result<Option<Str
 pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<ExitCode, String> {
     let (mut source, mut target) =
         (Haypile::open(of, Role::Source)?, Redis::open(server, Role::Target, Protocol::Redis)?);
-    if choices.replace && !marker::random_keys(&mut target)?.is_empty() {
+    if choices.replace && !claim::random_keys(&mut target)?.is_empty() {
         // Without arguments, the command only answers an error.
         let mut has =
             |command| !target.primaries()[0].ask(0, &[command]).is_err_and(|why| lacks_command(&why));
@@ -197,7 +198,7 @@ pub fn export(of: &ClusterArgs, server: Server, choices: Choices) -> Result<Exit
             }
         }
     }
-    run(Box::new(source), Box::new(target), Marker::of_export(), choices)
+    run(Box::new(source), Box::new(target), Marker::new(None), choices)
 }
 
 fn run(
@@ -206,9 +207,9 @@ fn run(
     mut marker: Marker,
     choices: Choices,
 ) -> Result<ExitCode, String> {
-    let claimed = marker.claim(&mut *source, &mut *target, choices.replace)?;
+    marker.claim(&mut *source, &mut *target, choices.replace)?;
     let (from, to) = (source.name(), target.name());
-    let copier = Copier::new(source, target, (marker.name(), claimed), choices.skip_unsupported);
+    let copier = Copier::new(source, target, &marker, choices.skip_unsupported);
     match follow(&mut Follower::new(copier, marker)?, choices) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Ended::Stopped) => {

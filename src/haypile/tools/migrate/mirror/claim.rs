@@ -1,9 +1,10 @@
-//! The key in the target that names the program which writes there, and the checks before it is set.
+//! Sets, checks and removes the marker in the target, and refuses a migration that would destroy something.
 
 use super::side::Side;
 use super::side::primary::Request;
 use crate::tools::migrate::claimed::Claimed;
 use crate::tools::migrate::libraries::Libraries;
+use crate::tools::migrate::marker::{EXPORT, IMPORT, Marker, unfinished};
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::target::by_key::DbKey;
 use dial::access::Server;
@@ -12,50 +13,17 @@ use haypile_replication::from_redis::rdb::readable;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub const IMPORT: &str = "haypile:import";
-pub const EXPORT: &str = "haypile:export";
 /// A server that takes longer for a write counts as paused.
 const WRITE_WAIT: Duration = Duration::from_secs(5);
 
-/// The refusal of a source that has one of these keys. It may be incomplete, and what it lacks would be deleted from the
-/// only side that has it.
-pub fn unfinished(source: &str, key: &str) -> String {
-    format!(
-        "{source} is itself the target of a migration that has not finished. If that has ended, and clients use it, DEL {key} there"
-    )
-}
-
-pub(super) struct Marker {
-    key: &'static str,
-    /// A random id of this process, and then `from` and the databases that are claimed at the start.
-    value: String,
-    /// The source of an import and its fingerprint. While both are the same, it has lost no keys, and the import may be
-    /// repeated without `--replace`. An export may not: if the cluster has failed, clients have gone to the Redis without a
-    /// cutover.
-    from: Option<String>,
-}
-
 impl Marker {
-    pub fn of_import(source: &Server, fingerprint: u64) -> Marker {
-        let from = format!("{source} {fingerprint:016x}");
-        Marker { key: IMPORT, value: format!("{:016x} {from}", fastrand::u64(..)), from: Some(from) }
-    }
-
-    pub fn of_export() -> Marker {
-        Marker { key: EXPORT, value: format!("{:016x}", fastrand::u64(..)), from: None }
-    }
-
-    pub fn name(&self) -> DbKey {
-        DbKey { db: 0, key: self.key.into() }
-    }
-
     /// Sets the marker, unless the migration has to be refused.
-    pub fn claim(
+    pub(super) fn claim(
         &mut self,
         source: &mut dyn Side,
         target: &mut dyn Side,
         replaces: bool,
-    ) -> Result<Claimed, String> {
+    ) -> Result<(), String> {
         for key in [IMPORT, EXPORT] {
             if ask(source, 0, &["EXISTS", key])?.number() > 0 {
                 return Err(unfinished(source.name(), key));
@@ -72,8 +40,8 @@ impl Marker {
             ));
         }
         let before = ask(target, 0, &["GET", self.key])?.text();
-        let (before, claimed_before) = Claimed::split_marker(&before);
-        let is_repeated = before.split_once(' ').is_some_and(|(_, from)| Some(from) == self.from.as_deref());
+        let (from_before, claimed_before) = Marker::parse(&before);
+        let is_repeated = from_before.is_some() && from_before == self.from.as_deref();
         if !replaces && is_repeated {
             let own = target.libraries()?;
             if own != Libraries::default()
@@ -120,24 +88,20 @@ impl Marker {
             (false, true) => &["XX"],
             (false, false) => &["NX"],
         };
-        let claimed = Claimed::new(used);
-        self.value += &claimed.in_marker();
-        if ask(target, 0, &[&["SET", self.key, &self.value], condition].concat())? == Reply::Nil {
+        self.claimed = Claimed::new(used);
+        if ask(target, 0, &[&["SET", self.key, &self.text()], condition].concat())? == Reply::Nil {
             return Err(self.overtaken(target));
         }
-        others.into_iter().try_for_each(|db| target.primaries()[0].ask(db, &["FLUSHDB"]).map(drop))?;
-        Ok(claimed)
+        others.into_iter().try_for_each(|db| target.primaries()[0].ask(db, &["FLUSHDB"]).map(drop))
     }
 
     /// `Ended::Failed` if the target has another marker or none.
-    pub fn check(&self, target: &mut dyn Side) -> Result<(), Ended> {
-        match ask(target, 0, &["GET", self.key]).map_err(Ended::Lost)?.text() == self.value {
-            true => Ok(()),
-            false => Err(Ended::Failed(self.overtaken(target))),
-        }
+    pub(super) fn check(&self, target: &mut dyn Side) -> Result<(), Ended> {
+        let there = ask(target, 0, &["GET", self.key]).map_err(Ended::Lost)?.text();
+        (there == self.text()).ok_or_else(|| Ended::Failed(self.overtaken(target)))
     }
 
-    pub fn remove(&self, target: &mut dyn Side) -> Result<(), Ended> {
+    pub(super) fn remove(&self, target: &mut dyn Side) -> Result<(), Ended> {
         self.check(target)?;
         ask(target, 0, &["DEL", self.key]).map(drop).map_err(Ended::Lost)
     }
