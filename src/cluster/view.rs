@@ -3,6 +3,7 @@
 
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::entries::{TABLE, Table, entries, from_json, map_of};
+use crate::map::Map;
 use crate::registry::{AnyRegistry, Found};
 use dial::access::{Access, Server};
 use haypile_base::slot::{Slot, SlotHash, TableId};
@@ -19,7 +20,7 @@ impl View {
     }
 
     pub fn now(&self) -> Result<Now, String> {
-        let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
+        let found = self.read()?;
         let map = map_of(&found)?;
         let nodes = entries(&found)?;
         let nodes = nodes.iter().map(|(_, entry)| server_of(entry, &self.access));
@@ -29,7 +30,7 @@ impl View {
 
     /// How each table turns a key into a slot.
     pub fn hashes(&self) -> Result<HashMap<TableId, SlotHash>, String> {
-        let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
+        let found = self.read()?;
         let (map, first) = (map_of(&found)?, first_table(&found)?);
         let hash = |table| (table, SlotHash::named(&first.slot_hash, map.slots_in(table)));
         Ok(map.all().into_keys().map(hash).collect())
@@ -37,7 +38,7 @@ impl View {
 
     /// Which node serves which keys.
     pub fn placed(&self) -> Result<Placed, String> {
-        let found = wait_for(self.registry.read())?.map_err(|error| error.to_string())?;
+        let found = self.read()?;
         let map = map_of(&found)?;
         let table = first_table(&found)?;
         let (mut nodes, mut numbers) = (Vec::new(), HashMap::new());
@@ -52,6 +53,16 @@ impl View {
             }
         }
         Ok(Placed { hash: table.hash(), nodes, primaries })
+    }
+
+    /// Internal: for a program that must know all copies of the slots.
+    #[doc(hidden)]
+    pub fn map(&self) -> Result<Map, String> {
+        map_of(&self.read()?)
+    }
+
+    fn read(&self) -> Result<BTreeMap<String, Found>, String> {
+        wait_for(self.registry.read())?.map_err(|error| error.to_string())
     }
 }
 

@@ -50,7 +50,6 @@ use feed::Protocol;
 use follow::Follower;
 use haypile_cluster::cli::ClusterArgs;
 use side::haypile::Haypile;
-use side::node::Node;
 use side::primary::Request;
 use side::redis::Redis;
 use side::{Role, Side};
@@ -95,7 +94,7 @@ pub fn into_cluster(
 
 /// As `into_cluster`, into a node, and always by events: where PSYNC is allowed, the node can replicate by itself.
 pub fn into_node(server: Server, node: &Server, choices: Choices) -> Result<ExitCode, String> {
-    import(server, true, Box::new(Node::open(node)?), choices)
+    import(server, true, Box::new(Haypile::open_node(node)?), choices)
 }
 
 fn import(

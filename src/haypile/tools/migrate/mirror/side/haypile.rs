@@ -1,4 +1,5 @@
-//! A cluster of haypile. Its registry names the primaries, and a node forwards what is not its own any more.
+//! A cluster of haypile. Its registry names the primaries, and a node forwards what is not its own any more. A node outside
+//! a cluster, which is always a target, counts as the only primary.
 
 use super::loss::Copies;
 use super::primary::{self, Address, Primary, Replies, Request};
@@ -8,6 +9,7 @@ use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::{Info, KeyValue};
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Step, StepFailure};
+use dial::access::Server;
 use dial::client::Reply;
 use dial::refusal::NO_DATABASE;
 use haypile_base::slot::set;
@@ -18,11 +20,13 @@ use std::collections::{BTreeSet, HashMap};
 
 pub struct Haypile {
     role: Role,
-    view: View,
+    /// None outside a cluster.
+    view: Option<View>,
     /// Only of a source.
     copies: Option<Copies>,
     /// The epoch, the tables and the nodes for which the rest was read.
     map: String,
+    tables: Vec<u32>,
     hashes: HashMap<TableId, SlotHash>,
     primaries: Vec<Primary>,
     /// For each slot, the index of its primary.
@@ -33,25 +37,48 @@ pub struct Haypile {
 
 impl Haypile {
     pub fn open(of: &ClusterArgs, role: Role) -> Result<Haypile, String> {
-        let (view, copies) = (View::open(of)?, (role == Role::Source).then(|| Copies::open(of)).transpose()?);
-        let (map, hashes, primaries, owners, subscriptions) = Default::default();
-        let router = KeyRouter::new(&[].into());
-        let mut cluster =
-            Haypile { role, view, copies, map, hashes, primaries, owners, subscriptions, router };
+        let mut cluster = Haypile::new(role, Some(View::open(of)?));
         cluster.look().map_err(Ended::why)?;
         Ok(cluster)
     }
 
+    pub fn open_node(server: &Server) -> Result<Haypile, String> {
+        let mut primary = Primary::new(server.clone());
+        if Info::parse(&primary.info("server")?).field("haypile_version").is_empty() {
+            return Err(format!("{server} is no node of haypile"));
+        }
+        let mut parameter = |name| {
+            let reply = primary.ask(0, &["CONFIG", "GET", name])?;
+            Ok::<_, String>(reply.items().get(1).map_or_default(Reply::text))
+        };
+        if !parameter("cluster")?.is_empty() {
+            return Err(format!("{server} is in a cluster: use `haypile cluster import`"));
+        }
+        let databases =
+            parameter("databases")?.parse().map_err(|_| format!("{server} names no databases"))?;
+        let (tables, router) = ((0..databases).collect(), KeyRouter::new(&[server.clone()].into()));
+        let mut node =
+            Haypile { tables, primaries: vec![primary], router, ..Haypile::new(Role::Target, None) };
+        node.look().map_err(Ended::why)?;
+        Ok(node)
+    }
+
+    fn new(role: Role, view: Option<View>) -> Haypile {
+        let (map, tables, hashes, primaries, owners, subscriptions) = Default::default();
+        let (copies, router) = ((role == Role::Source).then(Copies::default), KeyRouter::new(&[].into()));
+        Haypile { role, view, copies, map, tables, hashes, primaries, owners, subscriptions, router }
+    }
+
     fn read_map(&mut self) -> Result<(), Ended> {
-        let now = self.view.now().map_err(Ended::Lost)?;
+        let Some(view) = &self.view else { return Ok(()) };
+        let now = view.now().map_err(Ended::Lost)?;
         let nodes: Vec<String> = now.nodes.iter().map(ToString::to_string).collect();
         let map = format!("{} {:?} {nodes:?}", now.epoch, now.tables);
         if map == self.map {
             return Ok(());
         }
-        let (hashes, placed) =
-            (self.view.hashes().map_err(Ended::Lost)?, self.view.placed().map_err(Ended::Lost)?);
-        self.copies.as_mut().map_or(Ok(()), Copies::check)?;
+        let (hashes, placed) = (view.hashes().map_err(Ended::Lost)?, view.placed().map_err(Ended::Lost)?);
+        self.copies.as_mut().map_or(Ok(()), |copies| copies.check(view.map().map_err(Ended::Lost)?))?;
         if hashes.is_empty()
             || placed.primaries.len() != hashes.values().map(|hash| usize::from(hash.slots())).sum::<usize>()
         {
@@ -66,6 +93,7 @@ impl Haypile {
             self.subscriptions.push(Subscription { server, protocol: Protocol::Capture(set::of(slots())) });
         }
         self.router = KeyRouter::new(&self.primaries.iter().map(|primary| primary.server.clone()).collect());
+        self.tables = hashes.keys().map(|table| table.0).collect();
         (self.map, self.hashes) = (map, hashes);
         Ok(())
     }
@@ -82,6 +110,9 @@ impl Haypile {
             primary.distrust();
             return Err(format!("the node at {} is no primary", primary.address));
         }
+        if self.view.is_none() && info.field("role") != "master" {
+            return Err(format!("{} is a replica", primary.address));
+        }
         Ok(info)
     }
 
@@ -96,7 +127,7 @@ impl Haypile {
 
 impl Side for Haypile {
     fn name(&self) -> &'static str {
-        "the cluster"
+        if self.view.is_some() { "the cluster" } else { "the node" }
     }
 
     fn look(&mut self) -> Result<Topology, Ended> {
@@ -110,6 +141,7 @@ impl Side for Haypile {
                 unsettled = Some("a transaction over nodes is in doubt".to_owned());
             }
         }
+        // A node that has restarted may have lost its last writes.
         let losses = self.router.losses() + self.primaries.iter().map(Primary::losses).sum::<u64>();
         Ok(Topology { version: format!("{} {losses}", self.map), unsettled })
     }
@@ -123,7 +155,7 @@ impl Side for Haypile {
     }
 
     fn databases(&self) -> Vec<(Address, u32)> {
-        self.hashes.keys().map(|table| (self.primaries[0].address.clone(), table.0)).collect()
+        self.tables.iter().map(|table| (self.primaries[0].address.clone(), *table)).collect()
     }
 
     fn tells_expiry(&self) -> bool {
@@ -135,37 +167,26 @@ impl Side for Haypile {
         let routed: Vec<_> = owners.iter().copied().zip(requests).collect();
         let replies = primary::send(&mut self.primaries, &routed);
         let answer = |(replies, owner): (Replies, Option<usize>)| {
-            answer(replies, &self.primaries[owner.ok_or(NO_DATABASE)?])
+            let from = self.primaries[owner.ok_or(NO_DATABASE)?].address.clone();
+            let replies = replies?.into_iter().map(Reply::into_result).collect::<Result<_, _>>()?;
+            Ok(Answer { replies, from, offset: 0 })
         };
         replies.into_iter().zip(owners).map(answer).collect()
     }
 
     fn store(&mut self, values: &[(&DbKey, &KeyValue)], skips: bool) -> Result<Failures, String> {
-        store(&mut self.router, values, skips)
+        let mut steps = Vec::new();
+        for (name, value) in values {
+            full_value::replace(name, value, skips, |step| steps.push(step))?;
+        }
+        let failures = self.router.run(&steps).into_iter().map(|(name, failure)| match failure {
+            StepFailure::Doubt(why) => (name, why),
+            StepFailure::Taken => (name, "it exists already".to_owned()),
+        });
+        Ok(failures.collect())
     }
 
     fn replay(&mut self, steps: &[Step]) -> Vec<DbKey> {
         self.router.run(steps).into_iter().map(|(name, _)| name).collect()
     }
-}
-
-pub(super) fn answer(replies: Replies, from: &Primary) -> Result<Answer, String> {
-    let replies = replies?.into_iter().map(Reply::into_result).collect::<Result<_, _>>()?;
-    Ok(Answer { replies, from: from.address.clone(), offset: 0 })
-}
-
-pub(super) fn store(
-    router: &mut KeyRouter,
-    values: &[(&DbKey, &KeyValue)],
-    skips: bool,
-) -> Result<Failures, String> {
-    let mut steps = Vec::new();
-    for (name, value) in values {
-        full_value::replace(name, value, skips, |step| steps.push(step))?;
-    }
-    let failures = router.run(&steps).into_iter().map(|(name, failure)| match failure {
-        StepFailure::Doubt(why) => (name, why),
-        StepFailure::Taken => (name, "it exists already".to_owned()),
-    });
-    Ok(failures.collect())
 }

@@ -8,12 +8,8 @@ use super::primary::Primary;
 use crate::tools::migrate::source::link::Ended;
 use crate::tools::migrate::source::redis::client::Info;
 use dial::access::Server;
-use haypile_cluster::cli::ClusterArgs;
-use haypile_cluster::entries::MAP;
 use haypile_cluster::map::Map;
-use haypile_cluster::registry::AnyRegistry;
 use std::collections::{BTreeSet, HashMap};
-use tokio::runtime::{Builder, Runtime};
 
 pub fn keys_lost(what: &str) -> Ended {
     Ended::Failed(format!(
@@ -31,29 +27,23 @@ pub fn still_runs(server: &Server, run_id: &str) -> bool {
 }
 
 /// Which nodes of a cluster of haypile have the copies of each slot.
+#[derive(Default)]
 pub struct Copies {
-    registry: AnyRegistry,
-    runtime: Runtime,
     map: Option<Map>,
     /// Where the primaries have answered, by id. A node's `run_id` is its id, and lasts as long as its data.
     servers: HashMap<String, Server>,
 }
 
 impl Copies {
-    pub fn open(of: &ClusterArgs) -> Result<Copies, String> {
-        let runtime = Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
-        Ok(Copies { registry: of.open()?, runtime, map: None, servers: HashMap::new() })
-    }
-
     /// Notes who answers at a primary's address. False if that is no primary, such as a new node with an empty directory.
     pub fn note_primary(&mut self, server: &Server, id: &str) -> bool {
         self.servers.insert(id.to_owned(), server.clone());
         self.map.as_ref().is_some_and(|map| map.groups().any(|(group, _)| group.primary == id))
     }
 
-    /// Reads the map anew. `Ended::Failed` if keys may have been lost since the last one.
-    pub fn check(&mut self) -> Result<(), Ended> {
-        let (map, mut left) = (self.read().map_err(Ended::Lost)?, BTreeSet::new());
+    /// Takes a new map. `Ended::Failed` if keys may have been lost since the last one.
+    pub fn check(&mut self, map: Map) -> Result<(), Ended> {
+        let mut left = BTreeSet::new();
         for (before, had) in self.map.iter().flat_map(Map::groups) {
             if map.groups().any(|(now, slots)| {
                 now.table == before.table && !before.members.contains(&now.primary) && !slots.is_disjoint(had)
@@ -70,11 +60,5 @@ impl Copies {
         }
         self.map = Some(map);
         Ok(())
-    }
-
-    fn read(&self) -> Result<Map, String> {
-        let found = self.runtime.block_on(self.registry.read()).map_err(|why| why.to_string())?;
-        let map = found.get(MAP).ok_or("there is no such cluster")?;
-        serde_json::from_slice(map.value.as_ref()).map_err(|why| format!("the map: {why}"))
     }
 }

@@ -3,7 +3,6 @@
 mod cluster_nodes;
 pub mod haypile;
 mod loss;
-pub mod node;
 pub mod primary;
 pub mod redis;
 
