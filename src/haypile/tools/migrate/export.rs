@@ -127,14 +127,9 @@ fn refuse_other_file(path: &Path) -> io::Result<()> {
         File::open(path)?.take(RDB_START_BYTES).read_to_end(&mut start)?;
     }
     let version = start.strip_prefix(b"REDIS").or_else(|| start.strip_prefix(b"VALKEY"));
-    match is_file
-        && (start.is_empty() || version.is_some_and(|version| version.iter().all(u8::is_ascii_digit)))
-    {
-        true => Ok(()),
-        false => {
-            Err(io::Error::other("it is no RDB file, and is not replaced: remove it, or choose another name"))
-        }
-    }
+    let is_rdb = start.is_empty() || version.is_some_and(|version| version.iter().all(u8::is_ascii_digit));
+    let why = "it is no RDB file, and is not replaced: remove it, or choose another name";
+    (is_file && is_rdb).ok_or_else(|| io::Error::other(why))
 }
 
 /// False also if the server does not answer the question.

@@ -52,6 +52,10 @@
 //!
 //! Before the clients switch (`cluster_import/cutover.rs`), all keys are compared (`compare.rs`), and those
 //! that only the cluster has are removed (`cluster_import/stale_keys.rs`).
+//!
+//! `mirror` cannot take its place. That reads each changed key from the source, compares all keys after each lost
+//! connection, and needs a source that can pause writes and that names the server of each key. Replaying needs none of
+//! this, but it needs all writes to a key in one stream, which a Redis Cluster does not give.
 
 mod claimed;
 pub mod cluster_export;

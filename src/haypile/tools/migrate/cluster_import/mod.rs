@@ -185,7 +185,7 @@ impl Import<'_> {
                     );
                     return Ok(ExitCode::FAILURE);
                 }
-                Err(ended) => return Err(ended.why()),
+                Err(ended) => return Err(ended.into()),
             }
         }
     }

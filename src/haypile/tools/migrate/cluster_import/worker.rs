@@ -9,9 +9,7 @@ use super::shared::{Phase, Shared, SourceState};
 use crate::tools::migrate::compare;
 use crate::tools::migrate::source::SKIP_OPTION;
 use crate::tools::migrate::source::link::Ended;
-use crate::tools::migrate::source::redis::client::{
-    KeyValue, RedisSource, SourceError, read_values, request_values,
-};
+use crate::tools::migrate::source::redis::client::{KeyValue, RedisSource, read_values, request_values};
 use crate::tools::migrate::source::redis::full_value;
 use crate::tools::migrate::source::redis::link::RedisLink;
 use crate::tools::migrate::source::redis::skips::Skips;
@@ -252,10 +250,12 @@ impl<'s> Worker<'s> {
     }
 
     /// Like `RedisSource::values`, but keys that are skipped count as missing.
-    fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
+    fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), Ended> {
         let (mut all, offset) = self.source.values(db, keys)?;
         if self.skips.is_on() {
-            keys.iter().zip(&mut all).try_for_each(|(key, value)| self.skips.filter(db, key, value))?;
+            for (key, value) in keys.iter().zip(&mut all) {
+                self.skips.filter(db, key, value).map_err(Ended::Failed)?;
+            }
         }
         Ok((all, offset))
     }
@@ -343,8 +343,8 @@ impl<'s> Worker<'s> {
         let keys: Vec<&[u8]> = names.iter().map(|name| &name.key[..]).collect();
         let (all, offset) = match self.values(db, &keys) {
             Ok(value) => value,
-            Err(SourceError::Other(why)) => return Ok(Some(why)),
-            Err(restarted @ SourceError::Restarted) => return Err(restarted.into()),
+            Err(Ended::Lost(why)) => return Ok(Some(why)),
+            Err(restarted) => return Err(restarted),
         };
         let mut steps = Vec::new();
         for (name, value) in names.iter().zip(&all) {
@@ -484,7 +484,7 @@ impl<'s> Worker<'s> {
     /// Those of the keys whose values differ between source and cluster.
     fn differing(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let (theirs, _) = self.values(db, &keys).map_err(|why| why.to_string())?;
+        let (theirs, _) = self.values(db, &keys)?;
         let mut commands = Vec::new();
         let count = request_values(&keys, true, &mut commands);
         let ours = read_values(self.router.ask_all(db, &commands, count)?);

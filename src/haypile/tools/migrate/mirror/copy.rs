@@ -298,7 +298,7 @@ impl Copier {
                 Err(Ended::Lost(why)) => {
                     return Ok(values.iter().map(|(name, _)| ((*name).clone(), why.clone())).collect());
                 }
-                Err(ended) => return Err(ended.why()),
+                Err(ended) => return Err(ended.into()),
             }
         }
         self.target.store(values, self.skips.is_on())

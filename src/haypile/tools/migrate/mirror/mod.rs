@@ -215,7 +215,7 @@ fn run(
             println!("ended. Nothing has changed in {from}, and {to} follows it no longer");
             Ok(ExitCode::FAILURE)
         }
-        Err(ended) => Err(ended.why()),
+        Err(ended) => Err(ended.into()),
     }
 }
 

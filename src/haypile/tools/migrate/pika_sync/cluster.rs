@@ -254,13 +254,8 @@ impl<'v> ClusterReceiver<'v> {
         for db in dbs {
             all.extend(self.read_markers(db)?);
         }
-        match all == self.markers {
-            true => Ok(()),
-            false => {
-                Err("the cluster has lost writes in a failover, or another program imports the same Pika"
-                    .into())
-            }
-        }
+        let why = "the cluster has lost writes in a failover, or another program imports the same Pika";
+        (all == self.markers).ok_or_else(|| why.into())
     }
 
     fn remove_markers(&mut self, positions: &BinlogPositions) -> Result<(), String> {

@@ -123,7 +123,7 @@ impl<'t> PikaSync<'t> {
         databases: &[Database],
         import: impl FnOnce(&[Database], u64) -> Result<(), String>,
     ) -> Result<(Box<dyn Receiver + 't>, PikaLink), String> {
-        let of_pika = |ended: Ended| format!("{}: {}", self.address, ended.why());
+        let of_pika = |ended: Ended| format!("{}: {ended}", self.address);
         let positions = BinlogPositions::of_dump(databases.iter().map(|of| (of.number(), of.dir())))?;
         let mut link = self.connect_to_pika(&positions).map_err(of_pika)?;
         let first_s = link.first_s().map_err(of_pika)?;
@@ -137,7 +137,7 @@ impl<'t> PikaSync<'t> {
         };
         link.keep_alive_during(|| repeat_during(RENEW_EVERY, keep_on, import))?;
         let mut receiver = self.receiver()?;
-        receiver.begin(positions).map_err(Ended::why)?;
+        receiver.begin(positions)?;
         Ok((receiver, link))
     }
 

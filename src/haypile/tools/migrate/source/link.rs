@@ -3,23 +3,23 @@
 use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
-/// Why an attempt to replicate from a source has ended.
-#[derive(Debug)]
+/// Why an attempt to replicate from a source, or a request to it, has ended.
+#[derive(Debug, thiserror::Error)]
 pub enum Ended {
     /// A signal has stopped the import.
+    #[error("the import was stopped")]
     Stopped,
     /// Another attempt may succeed.
+    #[error("{0}")]
     Lost(String),
     /// No further attempt would succeed.
+    #[error("{0}")]
     Failed(String),
 }
 
-impl Ended {
-    pub fn why(self) -> String {
-        match self {
-            Ended::Stopped => "the import was stopped".to_owned(),
-            Ended::Lost(why) | Ended::Failed(why) => why,
-        }
+impl From<Ended> for String {
+    fn from(ended: Ended) -> String {
+        ended.to_string()
     }
 }
 

@@ -38,7 +38,7 @@ pub struct Haypile {
 impl Haypile {
     pub fn open(of: &ClusterArgs, role: Role) -> Result<Haypile, String> {
         let mut cluster = Haypile::new(role, Some(View::open(of)?));
-        cluster.look().map_err(Ended::why)?;
+        cluster.look()?;
         Ok(cluster)
     }
 
@@ -59,7 +59,7 @@ impl Haypile {
         let (tables, router) = ((0..databases).collect(), KeyRouter::new(&[server.clone()].into()));
         let mut node =
             Haypile { tables, primaries: vec![primary], router, ..Haypile::new(Role::Target, None) };
-        node.look().map_err(Ended::why)?;
+        node.look()?;
         Ok(node)
     }
 

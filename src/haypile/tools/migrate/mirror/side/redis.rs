@@ -88,7 +88,7 @@ impl Redis {
             holders,
             replicated,
         };
-        redis.look().map_err(Ended::why)?;
+        redis.look()?;
         Ok(redis)
     }
 

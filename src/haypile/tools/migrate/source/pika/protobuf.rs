@@ -1,7 +1,5 @@
 //! As much of Protocol Buffers as Pika's messages need: numbered fields, without a schema.
 
-use std::fmt;
-
 /// A message that is being encoded.
 #[derive(Clone, Debug, Default)]
 pub struct Message(Vec<u8>);
@@ -44,14 +42,9 @@ enum Field<'m> {
 }
 
 /// The bytes are not a valid message.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("what it sends is no message of a Pika")]
 pub struct Malformed;
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("what it sends is no message of a Pika")
-    }
-}
 
 /// The fields of a message that was received.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -106,9 +99,7 @@ impl<'m> Fields<'m> {
 }
 
 fn take<'m>(bytes: &mut &'m [u8], length: usize) -> Result<&'m [u8], Malformed> {
-    let (taken, rest) = bytes.split_at_checked(length).ok_or(Malformed)?;
-    *bytes = rest;
-    Ok(taken)
+    bytes.split_off(..length).ok_or(Malformed)
 }
 
 fn varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {

@@ -9,56 +9,14 @@ use dial::refusal::Refusal;
 pub use dial::refusal::lacks_command;
 use haypile_base::resp::encode;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How many keys are requested at once. Fewer are while their values are large.
 const KEYS_MAX: usize = 256;
 const KEYS_BYTES: usize = 1 << 20;
-
-/// Why a request to a source has failed.
-#[derive(Debug)]
-pub enum SourceError {
-    /// Another process answers than at the start. Nothing may be taken from it: the keys that it lacks would be removed
-    /// from the cluster, which may have their last copy.
-    Restarted,
-    /// Another attempt may succeed.
-    Other(String),
-}
-
-impl fmt::Display for SourceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            SourceError::Restarted => {
-                "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has lost \
-                 none, the same command empties the cluster and begins again"
-            }
-            SourceError::Other(why) => why,
-        })
-    }
-}
-
-impl From<String> for SourceError {
-    fn from(why: String) -> SourceError {
-        SourceError::Other(why)
-    }
-}
-
-impl From<Failed> for SourceError {
-    fn from(failed: Failed) -> SourceError {
-        SourceError::Other(Failure::from(failed).to_string())
-    }
-}
-
-impl From<SourceError> for Ended {
-    fn from(error: SourceError) -> Ended {
-        match error {
-            SourceError::Restarted => Ended::Failed(error.to_string()),
-            SourceError::Other(why) => Ended::Lost(why),
-        }
-    }
-}
+const RESTARTED: &str = "it has been restarted or replaced, and may have lost keys that the cluster still has. If it has \
+                         lost none, the same command empties the cluster and begins again";
 
 /// The value and expiry time of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,45 +98,39 @@ impl RedisSource {
         RedisSource { server: self.server.clone(), connection, run_id: self.run_id.clone(), ..*self }
     }
 
-    pub fn info(&mut self) -> Result<Info, SourceError> {
+    pub fn info(&mut self) -> Result<Info, Ended> {
         let info = Info::parse(&self.ask(&[b"INFO"])?.text());
         self.tells_expiry = info.version("redis_version") >= (7, 0);
         Ok(info)
     }
 
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, SourceError> {
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Ended> {
         let mut command = Vec::new();
         put(words, &mut command);
-        Ok(self.ask_all(&command, 1)?.pop().unwrap_or(Reply::Nil).into_result()?)
+        self.ask_all(&command, 1)?.pop().unwrap_or(Reply::Nil).into_result().map_err(Ended::Lost)
     }
 
-    fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, SourceError> {
+    fn ask_all(&mut self, commands: &[u8], replies: usize) -> Result<Vec<Reply>, Ended> {
         // The server may have closed an idle connection. All commands sent here are safe to repeat.
         if let Ok(said) = self.connection.if_open().and_then(|open| open.ask_all(0, commands, replies)) {
             return Ok(said);
         }
         self.check_run_id().inspect_err(|_| self.connection.close())?;
-        Ok(self.connection.ask_all(0, commands, replies)?)
+        self.connection.ask_all(0, commands, replies).map_err(lost)
     }
 
-    fn check_run_id(&mut self) -> Result<(), SourceError> {
-        let info = Info::parse(&self.connection.run(0, &["INFO", "server"])?.text());
+    /// `Ended::Failed` if another process answers than at the start. Nothing may be taken from it: the keys that it lacks
+    /// would be removed from the cluster, which may have their last copy.
+    fn check_run_id(&mut self) -> Result<(), Ended> {
+        let info = Info::parse(&self.connection.run(0, &["INFO", "server"]).map_err(lost)?.text());
         let now = info.field("run_id");
-        if self.run_id.get_or_insert_with(|| now.to_owned()) == now {
-            Ok(())
-        } else {
-            Err(SourceError::Restarted)
-        }
+        (self.run_id.get_or_insert_with(|| now.to_owned()) == now)
+            .ok_or_else(|| Ended::Failed(RESTARTED.into()))
     }
 
     /// Runs commands in one transaction. Returns their replies, and the offset of the replication stream at that
     /// moment.
-    fn atomically(
-        &mut self,
-        db: u32,
-        commands: &[u8],
-        count: usize,
-    ) -> Result<(Vec<Reply>, u64), SourceError> {
+    fn atomically(&mut self, db: u32, commands: &[u8], count: usize) -> Result<(Vec<Reply>, u64), Ended> {
         let mut all = Vec::with_capacity(commands.len() + 100);
         put(&[b"SELECT", db.to_string().as_bytes()], &mut all);
         put(&[b"MULTI"], &mut all);
@@ -188,20 +140,20 @@ impl RedisSource {
         let mut said = self.ask_all(&all, count + 4)?;
         let executed = said.last().map(Reply::items).unwrap_or_default();
         if let Some(why) = said.iter().chain(executed).find_map(Reply::error) {
-            return Err(why.to_owned().into());
+            return Err(Ended::Lost(why.to_owned()));
         }
         match said.pop() {
             Some(Reply::Array(mut replies)) if replies.len() == count + 1 => {
-                let info = replies.pop().map(|info| info.text()).unwrap_or_default();
-                Ok((replies, Info::parse(&info).offset()?))
+                let info = replies.pop().map_or_default(|info| info.text());
+                Ok((replies, Info::parse(&info).offset().map_err(Ended::Lost)?))
             }
-            _ => Err("it has given up a transaction".to_owned().into()),
+            _ => Err(Ended::Lost("it has given up a transaction".into())),
         }
     }
 
     /// The current offset of the replication stream.
-    pub fn offset(&mut self) -> Result<u64, SourceError> {
-        Ok(Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset()?)
+    pub fn offset(&mut self) -> Result<u64, Ended> {
+        Info::parse(&self.ask(&[b"INFO", b"replication"])?.text()).offset().map_err(Ended::Lost)
     }
 
     /// How many keys to ask for at once.
@@ -210,7 +162,7 @@ impl RedisSource {
     }
 
     /// The values of these keys of one database, and the offset at which they were read.
-    pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), SourceError> {
+    pub fn values(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<KeyValue>, u64), Ended> {
         let mut commands = Vec::new();
         let count = request_values(keys, self.tells_expiry, &mut commands);
         let (replies, offset) = self.atomically(db, &commands, count)?;
@@ -221,7 +173,7 @@ impl RedisSource {
     }
 
     /// Which of these keys exist, and the offset at which they were checked.
-    pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), SourceError> {
+    pub fn has(&mut self, db: u32, keys: &[&[u8]]) -> Result<(Vec<bool>, u64), Ended> {
         let mut commands = Vec::new();
         keys.iter().for_each(|key| put(&[b"EXISTS", key], &mut commands));
         let (replies, offset) = self.atomically(db, &commands, keys.len())?;
@@ -229,17 +181,22 @@ impl RedisSource {
     }
 
     /// One page of SCAN: the next cursor, and some keys.
-    pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), SourceError> {
+    pub fn scan(&mut self, db: u32, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Ended> {
         let mut commands = Vec::new();
         put(&[b"SCAN", cursor, b"COUNT", b"500"], &mut commands);
         let (replies, _) = self.atomically(db, &commands, 1)?;
-        Ok(parse_scan(&replies[0])?)
+        parse_scan(&replies[0]).map_err(Ended::Lost)
     }
 
     /// Pauses the writes of the server's clients, but not their reads. Needs Redis 6.2.
-    pub fn ask_to_pause(&mut self, time: Duration) -> Result<(), SourceError> {
+    pub fn ask_to_pause(&mut self, time: Duration) -> Result<(), Ended> {
         self.ask(&[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
     }
+}
+
+/// Without the address, which the callers add.
+fn lost(failed: Failed) -> Ended {
+    Ended::Lost(Failure::from(failed).to_string())
 }
 
 fn put(words: &[&[u8]], out: &mut Vec<u8>) {
