@@ -147,7 +147,7 @@
 //!    io_uring of its own, together with those of other reads, and the read runs again. The pool `cold` reads what the
 //!    ring cannot take, and everything on hosts without io_uring (`scheduler/tasks/cold_reads.rs`).
 //! 3. If the page cache is of no use (`direct_reads`), the ring reads past it (`runtime/disk_ring/page_cache.rs`). A
-//!    read of one key can often finish without a second run of RocksDB: `store/block.rs` finds the key in the fetched
+//!    read of one key can often finish without a second run of RocksDB: `Block::find` finds the key in the fetched
 //!    block, once an earlier block has revealed the salt of the file's checksums.
 //! 4. When all its reads have ended, `Tasks::retry` runs the command again from its start, with the `FetchedValue`. If
 //!    it misses something else, another round begins, which adds to what was fetched.

@@ -119,7 +119,7 @@
 //!   flushed with whole values (`Form` in `store/flush.rs`). Whatever reads the files skips void entries
 //!   (`store/operand.rs`).
 //! - No range tombstones are written. They slow down reads (`store/erase.rs`), and direct reads would not see
-//!   them (`store/block.rs`).
+//!   them (`store/rocksdb_format/block.rs`).
 //! - Once a store has the family of pieces, no flush puts a piece among the elements, where an older one would
 //!   hide it (`FlushJob::write`).
 //! - In a lost range, no lookup says that a key is absent, and no scan goes on (`find` in `store/lookup.rs`,

@@ -2,12 +2,12 @@
 
 use super::StoreError;
 use super::blobs::BlobKey;
-use super::block::Block;
 use super::fetched::{FetchedRange, FetchedValue};
 use super::key::{ElementRange, Want, Wanted};
 use super::lookup::{Cached, find_telling};
 use super::open_db::OpenDb;
 use super::operand_count::operands_met;
+use super::rocksdb_format::{Block, FOOTER_BYTES};
 use super::scan::{Step, View};
 use super::stored::is_plain;
 use haypile_base::error::Stop;
@@ -110,7 +110,7 @@ impl ColdRead {
     /// Internal: whether RocksDB may be opening a file when it reads so many bytes. It begins with the footer.
     #[doc(hidden)]
     pub fn opens_file(len: usize) -> bool {
-        len == super::damage::table::FOOTER_BYTES
+        len == FOOTER_BYTES
     }
 
     /// About how many bytes of a file the read needs beyond the block that it lacks: negative if they lie before it.

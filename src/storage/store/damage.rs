@@ -8,15 +8,10 @@
 //! A merge operand above a lost base counts as one, and so does a reference to a lost blob. So an entry that is found in a
 //! lost range is right, and a key that is absent there is unknown. A range is no longer lost when another copy has supplied
 //! its entries (`heal.rs`), or the operator has given them up (`salvage.rs`).
-//!
-//! `blocks.rs`, `table.rs`, `table_writer.rs` and `manifest.rs` depend on RocksDB's formats. Whatever has a right
-//! checksum and is still not understood is an error, and never counts as damage.
 
-mod blocks;
 pub(super) mod directories;
 pub(super) mod heal;
 pub(super) mod lost;
-mod manifest;
 pub(super) mod needed_log;
 pub(super) mod repair;
 pub(super) mod replace;
@@ -24,7 +19,5 @@ pub(super) mod salvage;
 mod small_files;
 pub(super) mod suspects;
 pub(super) mod system_copy;
-pub(super) mod table;
-mod table_writer;
 #[cfg(test)]
 mod tests;

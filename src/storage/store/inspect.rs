@@ -6,11 +6,11 @@
 use super::damage::directories;
 use super::damage::heal::EntryRange;
 use super::damage::lost::Lost;
-use super::damage::table::{FileError, verify_file};
 use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
 use super::lookup::{Cached, entry_of, slot_entries};
 use super::options;
+use super::rocksdb_format::{FileError, torn_manifest, verify_file};
 use super::row::Row;
 use super::slots::SlotEntry;
 use super::{FORMAT_MAX, SharedMemory, StoreError, StoreOptions};
@@ -57,7 +57,7 @@ impl Inspected {
     pub fn open(dir: &Path) -> Result<Inspected, StoreError> {
         let dir = &directories::current(dir).map_err(StoreError::of_io("opening the store"))?;
         let lost = Lost::read(dir).map_err(StoreError::of_io("opening the store"))?;
-        let opening = |error| match super::torn_manifest::tail(dir, &error) {
+        let opening = |error| match torn_manifest::tail(dir, &error) {
             Some(_) => StoreError::of(
                 "opening the store, whose MANIFEST has a torn tail that a start would cut",
             )(error),

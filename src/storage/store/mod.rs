@@ -5,7 +5,6 @@
 //! nothing of executors, the log or slot placement. FORMAT.md describes the bytes on disk.
 
 mod blobs;
-mod block;
 mod block_cache;
 mod cold_read;
 mod compaction_filter;
@@ -48,6 +47,7 @@ pub mod patch;
 mod piece_family;
 mod pins;
 mod reader;
+mod rocksdb_format;
 pub mod row;
 mod sample;
 mod scan;
@@ -63,13 +63,11 @@ mod system_rows;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod torn_manifest;
 pub mod transaction_records;
 pub mod tx;
 pub mod varint;
 mod wide_files;
 
-pub use block::Block;
 pub use cold_read::ColdRead;
 pub use copy::{Entry, EntryParts};
 pub use damage::heal::{EntryRange, RangeCopy, TimeIndexPass};
@@ -81,7 +79,6 @@ pub use damage::repair::Repairs;
 #[doc(hidden)]
 pub use damage::suspects::errors_without_file;
 pub use damage::suspects::{has_suspects, suspect_file};
-pub use damage::table::{FileError, verify_file};
 pub use db::{Closing, Pressure, Store};
 pub use digest::Digest;
 pub use erase::{CompactJob, Compacted, DeadElements, EraseJob, Erased};
@@ -107,6 +104,7 @@ pub use name_tables::{NAME_TAG, NameTable, NameTables, NextTables, hash_of};
 pub use open_db::Pin;
 pub use options::{SharedMemory, StoreOptions};
 pub use reader::{Reader, ReadersBefore};
+pub use rocksdb_format::{Block, FileError, verify_file};
 pub use row::{Row, RowHead};
 pub use sample::{RUN_ROWS, RunStart, Sample, SampledRow};
 pub use scan::{Due, DueScan, RowCounts, RowItem, RowScan, Step, View};

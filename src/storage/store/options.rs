@@ -2,13 +2,13 @@
 //! own memtables stay empty.
 
 use super::StoreError;
-use super::block::TABLE_FORMAT;
 use super::block_cache::BlockCache;
 use super::compaction_filter::{Factory, FilterState};
 use super::compaction_threads::CompactionThreads;
 use super::key::Family;
 use super::large_indexes::BLOOM_BITS_PER_KEY;
 use super::operand::set_merge_operator;
+use super::rocksdb_format::TABLE_FORMAT;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::cores::OPEN_FILES_PER_SHARD_MIN;
 use rocksdb::{
@@ -261,7 +261,7 @@ pub(super) fn block_bytes(family: Family) -> usize {
     if family == Family::Element { ELEMENT_BLOCK_BYTES } else { ROW_BLOCK_BYTES }
 }
 
-/// `block.rs` and `damage.rs` read such blocks, too.
+/// `rocksdb_format` reads such blocks, too.
 fn table(family: Family, shared: &SharedMemory) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);

@@ -1,9 +1,9 @@
 //! What the files of a column family contain, by RocksDB's table properties.
 
 use super::StoreError;
-use super::damage::table::read_properties;
 use super::families::Database;
 use super::key::Family;
+use super::rocksdb_format::read_properties;
 use haypile_base::limits::cores::FILES_OPENED_AT_START_MAX;
 use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, num_files_at_level};
 

@@ -1,7 +1,8 @@
 //! The ranges of keys of which damage may have taken entries from a store.
 
-use super::small_files::{self, unknown};
+use super::small_files;
 use crate::store::key::{Family, Generation, prefix, split_row_key};
+use crate::store::rocksdb_format::coding::unknown;
 use haypile_base::invariant;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{if_there, sync_dir};

@@ -2,9 +2,9 @@
 
 use super::lost::Lost;
 use super::replace::{damaged_among, file_path, replace};
-use super::table::Table;
 use super::{directories, needed_log, suspects};
 use crate::store::open_db::OpenDb;
+use crate::store::rocksdb_format::Table;
 use crate::store::{Store, StoreError};
 use haypile_base::util::exit;
 use std::collections::BTreeMap;

@@ -1,20 +1,17 @@
 //! Replaces the damaged files of a closed store by their readable entries, and records which ranges are lost.
 
-use super::blocks::{self, Handle, split_key};
 use super::lost::{Lost, LostRange, behind};
-use super::manifest::{ListedFile, Manifest};
-use super::small_files::{self, unknown};
 use super::system_copy::SystemCopy;
-use super::table::{DATA_BLOCK_MAX_BYTES, FileError, Table, verify_file};
-use super::table_writer::TableWriter;
-use super::{directories, suspects};
+use super::{directories, small_files, suspects};
 use crate::store::blobs::{BlobKey, referring_keys};
-use crate::store::block::{DELETION, MERGE, VALUE};
 use crate::store::key::{Family, Generation, prefix};
 use crate::store::large_indexes::BLOOM_BITS_PER_KEY;
 use crate::store::lookup::uncached;
 use crate::store::operand::set_merge_operator;
-use crate::store::stored;
+use crate::store::rocksdb_format::{
+    DELETION, FileError, ListedFile, Manifest, Table, TableEntry, TableWriter, VALUE, verify_file,
+};
+use crate::store::stored::Stored;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{if_there, sync_dir};
 use rocksdb::{BlockBasedOptions, DB, InfoLogger, LogLevel, Options};
@@ -31,14 +28,6 @@ pub(super) const NAMES_EXTENSION: &str = "keys";
 
 /// By key: a sequence number, and a value or none.
 type Entries = BTreeMap<Vec<u8>, (u64, Option<Vec<u8>>)>;
-
-/// An entry of a data block.
-struct Stored {
-    key: Vec<u8>,
-    sequence: u64,
-    kind: u8,
-    value: Vec<u8>,
-}
 
 pub(super) fn file_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:06}.sst"))
@@ -181,16 +170,16 @@ impl Rewrite<'_> {
         // Every key below `next` is dealt with.
         let (mut next, mut is_behind_damage) = (smallest.to_vec(), false);
         for (_, handle) in index.blocks {
-            let Some(entries) = read_entries(&mut table, handle, self.file)? else {
-                self.guess_names(table.stored(handle)?);
-                // The base of the last operand may have been in this block.
+            let Some(entries) = table.entries(handle, self.file)? else {
                 let family = self.manifest.family_of(self.file);
+                table.guess_keys(handle)?.iter().for_each(|key| self.note_name(family, key));
+                // The base of the last operand may have been in this block.
                 let cut = self.writer.last_operand().filter(|_| index.splits_keys && !is_behind_damage);
                 self.lost.extend(cut.map(|key| LostRange { family, from: key.to_vec(), to: behind(key) }));
                 is_behind_damage = true;
                 continue;
             };
-            for Stored { key, sequence, kind, value } in entries {
+            for TableEntry { key, sequence, kind, value } in entries {
                 if std::mem::take(&mut is_behind_damage) {
                     let to = if index.splits_keys { behind(&key) } else { key.clone() };
                     self.lose(std::mem::replace(&mut next, to.clone()), to)?;
@@ -202,16 +191,6 @@ impl Rewrite<'_> {
             }
         }
         if is_behind_damage { self.lose(next, behind(largest)) } else { Ok(()) }
-    }
-
-    /// Most of a bad block is still right, and may be decoded.
-    fn guess_names(&mut self, stored: &[u8]) {
-        let block = blocks::unpack(stored, DATA_BLOCK_MAX_BYTES).unwrap_or_default();
-        for (key, _) in blocks::entries(&block).unwrap_or_default() {
-            if let Some((key, _, VALUE | MERGE)) = split_key(&key) {
-                self.note_name(self.manifest.family_of(self.file), key);
-            }
-        }
     }
 
     fn note_name(&mut self, family: Family, key: &[u8]) {
@@ -262,7 +241,7 @@ impl Rewrite<'_> {
         let mut entries = db.raw_iterator_cf_opt(db.cf_handle(family.name()).expect("it was opened"), read);
         entries.seek_to_first();
         while let Some((key, bytes)) = entries.item() {
-            if let stored::Stored::Reference(reference) = stored::Stored::decode(bytes)
+            if let Stored::Reference(reference) = Stored::decode(bytes)
                 && blobs.has(&BlobKey::encode(reference.flush, family, key))
             {
                 self.note_name(family, key);
@@ -293,8 +272,8 @@ impl Rewrite<'_> {
             let [first, last] =
                 [&range.from, &range.to].map(|key| blocks.partition_point(|(end, _)| end < key));
             for (_, handle) in blocks.iter().take(last + 1).skip(first) {
-                let entries = read_entries(&mut table, *handle, file)?.ok_or(Stopped::Below(file.number))?;
-                for Stored { key, sequence, .. } in entries {
+                let entries = table.entries(*handle, file)?.ok_or(Stopped::Below(file.number))?;
+                for TableEntry { key, sequence, .. } in entries {
                     if range.has(&key) && is_unreadable(&key) {
                         bytes += key.len() + TOMBSTONE_BYTES;
                         // A newer value may have the same number. RocksDB then prefers it to the tombstone.
@@ -325,26 +304,4 @@ impl Rewrite<'_> {
         let families = [(family.name(), options.clone())];
         DB::open_cf_with_opts_for_read_only(&options, self.dir, families, false).map_err(io::Error::other)
     }
-}
-
-/// The entries of a data block, by key and then newest first. None if the block is damaged.
-fn read_entries(table: &mut Table, handle: Handle, file: &ListedFile) -> io::Result<Option<Vec<Stored>>> {
-    let block = match table.block(handle) {
-        Ok(block) => block,
-        Err(FileError::Damaged { .. }) => return Ok(None),
-        Err(FileError::Unread(error)) => return Err(error),
-    };
-    let mut all = Vec::new();
-    for (key, value) in blocks::entries(&block).ok_or_else(|| unknown("a block"))? {
-        let Some((key, sequence, kind @ (VALUE | DELETION | MERGE))) = split_key(&key) else {
-            return Err(unknown("an entry"));
-        };
-        all.push(Stored {
-            key: key.to_vec(),
-            sequence: file.sequence(sequence),
-            kind,
-            value: value.to_vec(),
-        });
-    }
-    Ok(Some(all))
 }

@@ -1,28 +1,10 @@
-//! Files with a list of byte strings and a checksum, and the encoding of their parts, which is RocksDB's too.
+//! Files with a list of byte strings and a checksum.
 
-use crate::store::varint;
+use crate::store::rocksdb_format::coding::{put_text, take_text, unknown};
 use haypile_base::util::files::if_there;
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::path::Path;
-
-pub(super) fn unknown(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("{what} cannot be understood"))
-}
-
-pub(super) fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    varint::take(rest).ok()
-}
-
-pub(super) fn take_text<'b>(rest: &mut &'b [u8]) -> Option<&'b [u8]> {
-    let len = take_number(rest)?;
-    rest.split_off(..len as usize)
-}
-
-pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    varint::put(out, text.len() as u64);
-    out.extend_from_slice(text);
-}
 
 pub(super) fn encode<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut out = Vec::new();

@@ -1,15 +1,18 @@
 //! Reads an SST file without RocksDB, which gives up at the first bad block and never verifies what it has cached.
 
-use super::blocks::{self, Handle, split_key};
-use super::small_files::{take_number, unknown};
+use super::block::{self, BLOCK_END_BYTES, Block, Handle, KEY_END_BYTES, checksum, split_key};
+use super::block::{DELETION, LZ4, MERGE, PLAIN, VALUE, ZSTD};
+use super::coding::{take_number, unknown};
+use super::manifest::ListedFile;
 use crate::sectors::{Sectors, WINDOW_BYTES};
-use crate::store::block::{BLOCK_END_BYTES, Block, KEY_END_BYTES, LZ4, PLAIN, TABLE_FORMAT, ZSTD, checksum};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-pub(in crate::store) const FOOTER_BYTES: usize = 53;
+/// RocksDB's `format_version`.
+pub const TABLE_FORMAT: i32 = 6;
+pub const FOOTER_BYTES: usize = 53;
 /// Where the footer has its own checksum, the file's salt, the size of the meta index, and the format.
 const FOOTER_FIELDS: [usize; 4] = [5, 9, 13, 41];
 pub(super) const INDEX: &[u8] = b"rocksdb.index";
@@ -18,7 +21,7 @@ pub(super) const INDEX_TYPE: &[u8] = b"rocksdb.block.based.table.index.type";
 pub(super) const HAS_USER_KEYS: &[u8] = b"rocksdb.index.key.is.user.key";
 pub(super) const HAS_DELTAS: &[u8] = b"rocksdb.index.value.is.delta.encoded";
 /// No data block is larger, since no entry comes near it.
-pub(super) const DATA_BLOCK_MAX_BYTES: u64 = 1 << 20;
+const DATA_BLOCK_MAX_BYTES: u64 = 1 << 20;
 
 /// Why a file was not found to be good.
 #[derive(Debug, thiserror::Error)]
@@ -52,15 +55,11 @@ pub fn verify_file(path: &Path, pace: &mut dyn FnMut(u64) -> io::Result<()>) -> 
 }
 
 /// The numbers with these names in a file's properties, each without "rocksdb."; 0 for one that it lacks.
-pub(in crate::store) fn read_properties<const N: usize>(
-    path: &Path,
-    names: [&str; N],
-) -> Result<[u64; N], FileError> {
+pub fn read_properties<const N: usize>(path: &Path, names: [&str; N]) -> Result<[u64; N], FileError> {
     let mut table = Table::open(path)?;
-    let handle = table.meta_index()?.remove(PROPERTIES).ok_or_else(|| unknown("the meta index"))?;
-    let block = table.block(handle)?;
-    let mut properties = BTreeMap::from_iter(blocks::entries(&block).ok_or_else(|| unknown("a property"))?);
-    let number = |name| properties.get_mut(format!("rocksdb.{name}").as_bytes()).and_then(take_number);
+    let meta = table.meta_index()?;
+    let properties = table.properties(&meta)?;
+    let number = |name| take_number(&mut &properties.get(format!("rocksdb.{name}").as_bytes())?[..]);
     Ok(names.map(number).map(Option::unwrap_or_default))
 }
 
@@ -85,14 +84,22 @@ fn with_checksum(mut footer: [u8; FOOTER_BYTES], offset: u64, salt: u32) -> [u8;
 }
 
 /// The data blocks of a file.
-pub(super) struct Index {
+pub struct Index {
     /// Each with a user key that is not below its last one.
     pub blocks: Vec<(Vec<u8>, Handle)>,
     /// Whether the versions of one key may lie in two blocks.
     pub splits_keys: bool,
 }
 
-pub(super) struct Table {
+/// An entry of a data block.
+pub struct TableEntry {
+    pub key: Vec<u8>,
+    pub sequence: u64,
+    pub kind: u8,
+    pub value: Vec<u8>,
+}
+
+pub struct Table {
     sectors: Sectors,
     /// None until the footer or the first blocks have shown it.
     salt: Option<u32>,
@@ -104,7 +111,7 @@ impl Table {
     }
 
     /// A block as it is stored, good or not.
-    pub fn stored(&mut self, handle: Handle) -> io::Result<&[u8]> {
+    fn stored(&mut self, handle: Handle) -> io::Result<&[u8]> {
         self.sectors.read(handle.offset, handle.end() - handle.offset)
     }
 
@@ -114,12 +121,12 @@ impl Table {
         if is_good { Ok(bytes) } else { Err(FileError::Damaged { offset }) }
     }
 
-    pub fn block(&mut self, handle: Handle) -> Result<Vec<u8>, FileError> {
-        Ok(blocks::unpack(self.checked(handle)?, u64::MAX).ok_or_else(|| unknown("a block's compression"))?)
+    fn block(&mut self, handle: Handle) -> Result<Vec<u8>, FileError> {
+        Ok(block::unpack(self.checked(handle)?, u64::MAX).ok_or_else(|| unknown("a block's compression"))?)
     }
 
     fn handles(&mut self, index: Handle) -> Result<Vec<(Vec<u8>, Handle)>, FileError> {
-        Ok(blocks::handles(&self.block(index)?).ok_or_else(|| unknown("an index"))?)
+        Ok(block::handles(&self.block(index)?).ok_or_else(|| unknown("an index"))?)
     }
 
     fn meta_index(&mut self) -> Result<BTreeMap<Vec<u8>, Handle>, FileError> {
@@ -139,21 +146,28 @@ impl Table {
         let block =
             self.block(Handle { offset: offset.saturating_sub(size + BLOCK_END_BYTES as u64), size })?;
         let decode = |(name, mut value)| Some((name, Handle::take(&mut value)?));
-        let all = blocks::entries(&block).and_then(|all| all.into_iter().map(decode).collect());
+        let all = block::entries(&block).and_then(|all| all.into_iter().map(decode).collect());
         Ok(all.ok_or_else(|| unknown("the meta index"))?)
     }
 
+    fn properties(
+        &mut self,
+        meta: &BTreeMap<Vec<u8>, Handle>,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, FileError> {
+        let block = self.block(*meta.get(PROPERTIES).ok_or_else(|| unknown("the meta index"))?)?;
+        let all = block::entries(&block).ok_or_else(|| unknown("a property"))?;
+        Ok(all.into_iter().map(|(name, value)| (name, value.to_vec())).collect())
+    }
+
     fn index(&mut self, meta: &BTreeMap<Vec<u8>, Handle>) -> Result<Index, FileError> {
-        let handle = |name| meta.get(name).copied().ok_or_else(|| unknown("the meta index"));
-        let block = self.block(handle(PROPERTIES)?)?;
-        let properties = BTreeMap::from_iter(blocks::entries(&block).ok_or_else(|| unknown("a property"))?);
+        let properties = self.properties(meta)?;
         let property = |name| properties.get(name).and_then(|value| value.first());
         let is_partitioned = match (property(INDEX_TYPE), property(HAS_DELTAS)) {
             (Some(0), Some(1)) => false,
             (Some(2), Some(1)) => true,
             _ => return Err(unknown("the kind of index").into()),
         };
-        let mut blocks = self.handles(handle(INDEX)?)?;
+        let mut blocks = self.handles(*meta.get(INDEX).ok_or_else(|| unknown("the meta index"))?)?;
         if is_partitioned {
             for (_, partition) in std::mem::take(&mut blocks) {
                 blocks.extend(self.handles(partition)?);
@@ -164,6 +178,38 @@ impl Table {
             blocks.iter_mut().for_each(|(key, _)| key.truncate(key.len().saturating_sub(KEY_END_BYTES)));
         }
         Ok(Index { blocks, splits_keys })
+    }
+
+    /// The entries of a data block, by key and then newest first. None if the block is damaged.
+    pub fn entries(&mut self, handle: Handle, file: &ListedFile) -> io::Result<Option<Vec<TableEntry>>> {
+        let block = match self.block(handle) {
+            Ok(block) => block,
+            Err(FileError::Damaged { .. }) => return Ok(None),
+            Err(FileError::Unread(error)) => return Err(error),
+        };
+        let mut all = Vec::new();
+        for (key, value) in block::entries(&block).ok_or_else(|| unknown("a block"))? {
+            let Some((key, sequence, kind @ (VALUE | DELETION | MERGE))) = split_key(&key) else {
+                return Err(unknown("an entry"));
+            };
+            all.push(TableEntry {
+                key: key.to_vec(),
+                sequence: file.sequence(sequence),
+                kind,
+                value: value.to_vec(),
+            });
+        }
+        Ok(Some(all))
+    }
+
+    /// The keys that probably had a value in a bad block. Most of it is still right, and may be decoded.
+    pub fn guess_keys(&mut self, handle: Handle) -> io::Result<Vec<Vec<u8>>> {
+        let block = block::unpack(self.stored(handle)?, DATA_BLOCK_MAX_BYTES).unwrap_or_default();
+        let with_value = |(key, _): (Vec<u8>, _)| match split_key(&key)? {
+            (key, _, VALUE | MERGE) => Some(key.to_vec()),
+            _ => None,
+        };
+        Ok(block::entries(&block).unwrap_or_default().into_iter().filter_map(with_value).collect())
     }
 
     /// Whether the footer, the properties or an index is damaged.
@@ -231,6 +277,6 @@ fn possible_sizes(bytes: &[u8]) -> impl Iterator<Item = usize> {
 }
 
 fn last_key(stored: &[u8]) -> Option<Vec<u8>> {
-    let (last, _) = blocks::entries(&blocks::unpack(stored, DATA_BLOCK_MAX_BYTES)?)?.pop()?;
+    let (last, _) = block::entries(&block::unpack(stored, DATA_BLOCK_MAX_BYTES)?)?.pop()?;
     Some(split_key(&last)?.0.to_vec())
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::store::inspect::Inspected;
+use crate::store::rocksdb_format::log::{HEADER_BYTES, LATER_RECORDS_MAX, SECTOR_BYTES};
 use crate::store::row::Row;
 use crate::store::testing::{TestStore, options, shared, slot_of};
 use crate::store::{Generation, Store};
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 fn manifest(dir: &Path) -> PathBuf {
-    dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim_end())
+    manifest_path(dir).unwrap()
 }
 
 /// A store after two flushes, and the length of its MANIFEST before the second. The records hold the key's name.

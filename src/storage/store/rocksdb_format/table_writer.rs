@@ -1,11 +1,10 @@
 //! Writes an SST file whose entries keep their sequence numbers, which RocksDB's own writer cannot. The file is as plain
 //! as the format allows, and has no filter: a compaction rewrites it.
 
-use super::blocks::{Handle, split_key};
+use super::block::{DELETION, Handle, KEY_END_BYTES, LZ4, MERGE, PLAIN, checksum, split_key};
+use super::coding::put_numbers;
 use super::manifest::FileSummary;
 use super::table::{FOOTER_BYTES, HAS_DELTAS, HAS_USER_KEYS, INDEX, INDEX_TYPE, PROPERTIES, footer};
-use crate::store::block::{DELETION, KEY_END_BYTES, LZ4, MERGE, PLAIN, checksum};
-use crate::store::varint;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -24,12 +23,12 @@ struct BlockBuilder {
 
 impl BlockBuilder {
     fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.add_with(&[0, key.len(), value.len()], key, value);
+        self.add_with(&[0, key.len() as u64, value.len() as u64], key, value);
     }
 
-    fn add_with(&mut self, lengths: &[usize], key: &[u8], value: &[u8]) {
+    fn add_with(&mut self, lengths: &[u64], key: &[u8], value: &[u8]) {
         self.restarts.push(self.bytes.len() as u32);
-        lengths.iter().for_each(|len| varint::put(&mut self.bytes, *len as u64));
+        put_numbers(&mut self.bytes, lengths);
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
     }
@@ -49,7 +48,7 @@ fn block_of(entries: BTreeMap<&[u8], Vec<u8>>) -> Vec<u8> {
 
 fn varints(numbers: &[u64]) -> Vec<u8> {
     let mut out = Vec::new();
-    numbers.iter().for_each(|number| varint::put(&mut out, *number));
+    put_numbers(&mut out, numbers);
     out
 }
 
@@ -61,7 +60,7 @@ struct Counts {
     value_bytes: u64,
 }
 
-pub(super) struct TableWriter {
+pub struct TableWriter {
     file: BufWriter<File>,
     salt: u32,
     block: BlockBuilder,
@@ -116,7 +115,7 @@ impl TableWriter {
             .map_err(|why| io::Error::other(why.to_string()))?;
         let handle = self.write(&[&varints(&[block.len() as u64]), &packed[..len]].concat(), LZ4)?;
         let key = self.last_key().expect("no block is empty").to_vec();
-        self.index.add_with(&[0, key.len()], &key, &varints(&[handle.offset, handle.size]));
+        self.index.add_with(&[0, key.len() as u64], &key, &varints(&[handle.offset, handle.size]));
         Ok(())
     }
 

@@ -1,20 +1,13 @@
 //! Reads RocksDB's MANIFEST, and adds a record that replaces one file by another. The store must not be open.
 
-use super::small_files::{put_text, take_number, take_text, unknown};
-use crate::store::block::KEY_END_BYTES;
+use super::block::KEY_END_BYTES;
+use super::coding::{put_numbers, put_text, take_number, take_text, unknown};
+use super::log;
 use crate::store::key::Family;
-use crate::store::torn_manifest::{BLOCK_BYTES, HEADER_BYTES, end_of, is_intact, masked_crc, torn_from};
-use crate::store::varint;
 use haypile_base::util::atomic_file;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-
-/// The types of a record's fragments.
-const FULL: u8 = 1;
-const FIRST: u8 = 2;
-const MIDDLE: u8 = 3;
-const LAST: u8 = 4;
 
 /// The tags of a version edit.
 const COMPARATOR: u64 = 1;
@@ -37,7 +30,7 @@ const INHERITED: [u64; 3] = [5, 6, EPOCH];
 
 /// What the MANIFEST says of a file's content.
 #[derive(Clone, Default)]
-pub(super) struct FileSummary {
+pub struct FileSummary {
     pub bytes: u64,
     /// Internal keys.
     pub smallest: Vec<u8>,
@@ -47,7 +40,7 @@ pub(super) struct FileSummary {
 }
 
 #[derive(Clone)]
-pub(super) struct ListedFile {
+pub struct ListedFile {
     pub number: u64,
     family: u64,
     level: u64,
@@ -96,7 +89,7 @@ impl ListedFile {
 }
 
 #[derive(Default)]
-pub(super) struct Manifest {
+pub struct Manifest {
     path: PathBuf,
     /// Without a torn tail.
     bytes: Vec<u8>,
@@ -108,24 +101,12 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub fn read(dir: &Path) -> io::Result<Manifest> {
-        let path = dir.join(fs::read_to_string(dir.join("CURRENT"))?.trim_end());
+        let path = log::manifest_path(dir)?;
         let mut bytes = fs::read(&path)?;
         let mut manifest = Manifest { families: [(0, Family::Row)].into(), ..Manifest::default() };
-        let (mut at, mut whole, mut record) = (0, 0, Vec::new());
         let failed = || unknown(&path.to_string_lossy());
-        while let Some(end) = end_of(&bytes, at).filter(|_| is_intact(&bytes, at)) {
-            record.extend_from_slice(&bytes[at + HEADER_BYTES..end]);
-            if [FULL, LAST].contains(&bytes[at + HEADER_BYTES - 1]) {
-                manifest.apply(&std::mem::take(&mut record)).ok_or_else(failed)?;
-                whole = end;
-            }
-            at = next_fragment(end);
-        }
-        let is_cut_short = end_of(&bytes, at).is_none_or(|end| end > bytes.len())
-            && !(at..bytes.len()).any(|later| is_intact(&bytes, later));
-        if !is_cut_short && torn_from(&bytes).is_none() {
-            return Err(failed());
-        }
+        let (records, whole) = log::records(&bytes).ok_or_else(failed)?;
+        records.iter().try_for_each(|record| manifest.apply(record)).ok_or_else(failed)?;
         bytes.truncate(whole);
         Ok(Manifest { path, bytes, ..manifest })
     }
@@ -159,42 +140,22 @@ impl Manifest {
 
     /// Durably removes a file, and puts one with this number and content in its place.
     pub fn replace(&mut self, old: &ListedFile, number: u64, new: Option<FileSummary>) -> io::Result<()> {
-        let put =
-            |out: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|number| varint::put(out, *number));
         let (mut record, last) = (Vec::new(), new.as_ref().map_or(0, |new| new.sequences.1));
-        put(&mut record, &[NEXT_FILE, number + 1, LAST_SEQUENCE, last.max(self.last_sequence)]);
-        put(&mut record, &[FAMILY, old.family, DELETED_FILE, old.level, old.number]);
+        put_numbers(&mut record, &[NEXT_FILE, number + 1, LAST_SEQUENCE, last.max(self.last_sequence)]);
+        put_numbers(&mut record, &[FAMILY, old.family, DELETED_FILE, old.level, old.number]);
         if let Some(FileSummary { bytes, smallest, largest, sequences }) = new {
-            put(&mut record, &[NEW_FILE, old.level, number, bytes]);
+            put_numbers(&mut record, &[NEW_FILE, old.level, number, bytes]);
             [smallest, largest].iter().for_each(|key| put_text(&mut record, key));
-            put(&mut record, &[sequences.0, sequences.1]);
+            put_numbers(&mut record, &[sequences.0, sequences.1]);
             let inherited = old.fields.iter().filter(|(tag, _)| INHERITED.contains(tag));
             for (tag, field) in inherited.chain([(&NEEDS_COMPACTION, &vec![1])]) {
-                put(&mut record, &[*tag]);
+                put_numbers(&mut record, &[*tag]);
                 put_text(&mut record, field);
             }
-            put(&mut record, &[END]);
+            put_numbers(&mut record, &[END]);
         }
         self.apply(&record).expect("it has only known tags");
-        self.append(&record);
+        log::append(&mut self.bytes, &record);
         atomic_file::replace(&self.path, &self.bytes)
     }
-
-    fn append(&mut self, mut record: &[u8]) {
-        let mut kinds = (FULL, FIRST);
-        while !record.is_empty() {
-            self.bytes.resize(next_fragment(self.bytes.len()), 0);
-            let room = BLOCK_BYTES - self.bytes.len() % BLOCK_BYTES - HEADER_BYTES;
-            let (part, rest) = record.split_at(room.min(record.len()));
-            let fragment = [&[if rest.is_empty() { kinds.0 } else { kinds.1 }], part].concat();
-            self.bytes.extend(masked_crc(&fragment).to_le_bytes());
-            self.bytes.extend((part.len() as u16).to_le_bytes());
-            self.bytes.extend(fragment);
-            (record, kinds) = (rest, (LAST, MIDDLE));
-        }
-    }
-}
-
-fn next_fragment(end: usize) -> usize {
-    if BLOCK_BYTES - end % BLOCK_BYTES < HEADER_BYTES { end.next_multiple_of(BLOCK_BYTES) } else { end }
 }
