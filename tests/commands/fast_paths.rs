@@ -7,7 +7,7 @@ use crate::{cold_reads, name_tables, write_batches};
 use fastrand::Rng;
 use haypile_tests::args;
 use haypile_tests::harness::{Client, Options, Server};
-use haypile_tests::nodes::contents;
+use haypile_tests::nodes::{contents, eventually};
 
 type Command = Vec<Vec<u8>>;
 
@@ -162,6 +162,46 @@ fn name_tables_change_no_result() {
         }
     }
     pair.assert_same_data();
+}
+
+/// Sorted sets that are too large for pages are read from files, changed, and read again.
+fn compare_sorted_sets(fast_path: &str, members: u32) {
+    let options = Options::shards(1).with(&["--direct-reads", "yes"]);
+    let (mut pair, mut random) = (Pair::start(fast_path, options), Rng::with_seed(46));
+    let keys = ["a", "b", "c"];
+    for key in keys {
+        let scored = (0..members).flat_map(|at| args![random.u32(..1_000).to_string(), format!("name:{at}")]);
+        pair.compare(&[args!["ZADD", key].into_iter().chain(scored).collect()]);
+    }
+    pair.restart(Server::terminate);
+    pair.compare(&keys.map(|key| args!["ZRANGEBYSCORE", key, "0", "9"]));
+    eventually("only one server has cached what was read", || {
+        let [with, without] = pair.clients.each_mut().map(|client| client.info("hot_cache_bytes"));
+        with > without + 10_000
+    });
+    for _ in 0..2_000 {
+        let (key, name) = (keys[random.usize(..keys.len())], format!("name:{}", random.u32(..members)));
+        let score = random.u32(..1_000).to_string();
+        pair.compare(&[match random.u32(..6) {
+            0 => args!["ZADD", key, score, name],
+            1 => args!["ZREM", key, name],
+            2 => args!["ZPOPMIN", key],
+            3 => args!["ZRANK", key, name],
+            4 => args!["ZREVRANGEBYSCORE", key, score, "-inf", "LIMIT", "0", "20"],
+            _ => args!["ZRANGEBYSCORE", key, score, "+inf", "WITHSCORES", "LIMIT", "0", "20"],
+        }]);
+    }
+    pair.assert_same_data();
+}
+
+#[test]
+fn the_range_cache_changes_no_result() {
+    compare_sorted_sets("range-cache", 5_000);
+}
+
+#[test]
+fn the_sorted_set_cache_changes_no_result() {
+    compare_sorted_sets("sorted-set-cache", 2_000);
 }
 
 /// Strings and fields of many sizes. Every other one can be compressed.

@@ -29,9 +29,15 @@ pub enum FastPath {
     /// Internal: a busy core checks its timers every few milliseconds, not only as often as an idle one.
     #[doc(hidden)]
     FrequentTicks,
+    /// Internal: ranges of a collection that were read stay in memory.
+    #[doc(hidden)]
+    RangeCache,
+    /// Internal: whole sorted sets of up to 4,096 members stay in memory, packed.
+    #[doc(hidden)]
+    SortedSetCache,
 }
 
-const NAMES: [(&str, FastPath); 9] = [
+const NAMES: [(&str, FastPath); 11] = [
     ("write-batch", FastPath::WriteBatch),
     ("list-ends", FastPath::ListEnds),
     ("plain-commands", FastPath::PlainCommands),
@@ -41,6 +47,8 @@ const NAMES: [(&str, FastPath); 9] = [
     ("time-slices", FastPath::TimeSlices),
     ("blob-family", FastPath::BlobFamily),
     ("frequent-ticks", FastPath::FrequentTicks),
+    ("range-cache", FastPath::RangeCache),
+    ("sorted-set-cache", FastPath::SortedSetCache),
 ];
 
 static OFF: LazyLock<Result<Vec<FastPath>, String>> =

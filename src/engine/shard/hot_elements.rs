@@ -14,6 +14,7 @@ use bytes::Bytes;
 use haypile_base::error::Stop;
 use haypile_base::knobs::Knob;
 use haypile_base::limits::INDEX_MAX_ENTRIES;
+use haypile_base::util::fast_paths::FastPath;
 use haypile_storage::store::row::Version;
 use haypile_storage::store::tx::{Subs, Visit};
 use haypile_storage::store::{ElementKey, ElementParts, ElementRange, Elements, Generation, element_head};
@@ -61,6 +62,9 @@ pub struct HotElements {
     member_bytes: u64,
     /// Counts the sorted sets that were not admitted, up to `ADMITTED_ONE_IN`.
     refused: u32,
+    /// False and 0 if these parts are turned off.
+    pub(super) caches_runs: bool,
+    sorted_set_max_members: u64,
 }
 
 impl HotElements {
@@ -75,6 +79,8 @@ impl HotElements {
             sorted_sets: BudgetedCache::new(total),
             member_bytes: 2 * MEMBER_MIN_BYTES,
             refused: 0,
+            caches_runs: FastPath::RangeCache.is_on(),
+            sorted_set_max_members: if FastPath::SortedSetCache.is_on() { SORTED_SET_MAX_MEMBERS } else { 0 },
         }
     }
 
@@ -128,7 +134,7 @@ impl HotElements {
 
     /// Whether to record for `fill_runs` the scan that `visit` has just missed.
     pub(super) fn admits_run(&self, head: &[u8]) -> bool {
-        self.runs.entries.peek(head).is_none_or(Runs::admits_scan)
+        self.runs.entries.peek(head).map_or(self.caches_runs, Runs::admits_scan)
     }
 
     /// Caches as a run what a scan of these subs has read in this turn. `ended` means that the scan reached the end of
@@ -230,7 +236,7 @@ impl HotElements {
 
     fn admits(&mut self, head: &[u8], members: u64, is_for_range: bool) -> bool {
         let max_bytes = self.sorted_sets.total().entry_max_bytes();
-        if members > SORTED_SET_MAX_MEMBERS
+        if members > self.sorted_set_max_members
             || members * MEMBER_MIN_BYTES + SORTED_SET_OVERHEAD_BYTES > max_bytes
             || self.sorted_sets.entries.contains_key(head)
         {

@@ -206,7 +206,9 @@ impl<'s> TurnView<'s> {
         subs: &Subs,
         missed: &mut MissedRange,
     ) -> Result<(), Stop> {
-        let Some(mut border) = missed.deleted_until.clone() else { return Ok(()) };
+        let Some(mut border) = missed.deleted_until.clone().filter(|_| self.hot.elements.caches_runs) else {
+            return Ok(());
+        };
         let (mut done, mut rest, mut passed) = (subs.clone(), subs.clone(), Recorder::new());
         if subs.backward {
             border.push(0);
