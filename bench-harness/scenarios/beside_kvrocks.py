@@ -1,7 +1,7 @@
 """CPU time per operation beside Kvrocks, with 256 MiB for each server and ten times as much data.
 
-    bench-harness/run.py beside-kvrocks --haypile PATH --kvrocks PATH [--json FILE] [--write] [LOAD ...]
-    bench-harness/run.py beside-kvrocks --from FILE --write
+    bench-harness/run.py beside-kvrocks --haypile PATH --kvrocks PATH [--json FILE] [LOAD ...]
+    bench-harness/run.py beside-kvrocks --from FILE
     bench-harness/run.py beside-kvrocks --haypile PATH --perf FILE LOAD
 
 It fills both servers with strings, hashes, sorted sets and lists, and then runs each load on them in turns. Their table files
@@ -11,32 +11,74 @@ method. It needs about 10 GB of disk.
 
 import argparse
 import contextlib
-import ctypes
 import dataclasses
 import datetime
 import json
 import math
 import os
-import secrets
+import platform
+import re
 import shlex
 import shutil
+import statistics
 import subprocess
 import tempfile
-import threading
-import time
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 
-import report
 from kvrocks_loads import Data, Load, Shape
-from kvrocks_results import HEAD, Results, Row, Turn, publish, read, require_standard
-from servers import Server
+from rows import Row, alternating, head, new_seed, shown, table
+from servers import REST_S, ROOT, Side
 
 BUDGET_MIB = 256
-EVICT_EVERY_S = 0.2
-# A server is at rest when it has used no more than this share of one CPU for so long.
-REST_SHARE, REST_S = 0.04, 0.5
-LONGEST_UNREST_S = 600
+HEAD = head("haypile / Kvrocks")
+# These read only what fits haypile's cache, so they would flatter the mean.
+CACHED = {"board-top-20", "board-zrank", "feed-page-20"}
+
+
+@dataclass
+class Results:
+    shape: Shape
+    setup: dict[str, str]
+    fills: list[Row] = field(default_factory=list)
+    loads: list[Row] = field(default_factory=list)
+    # Of haypile and of Kvrocks.
+    resident_mib: list[int] = field(default_factory=list)
+    files_mib: list[int] = field(default_factory=list)
+
+    def counted(self) -> list[Row]:
+        return [row for row in self.loads if row.name not in CACHED] or self.loads
+
+    def mean(self) -> float:
+        return statistics.geometric_mean(row.ratio() for row in self.counted())
+
+    def worst(self) -> Row:
+        return max(self.loads, key=Row.ratio)
+
+    def summary(self) -> str:
+        worst = self.worst()
+        return (
+            f"Resident memory peaked at {self.resident_mib[0]:,} MiB in haypile and {self.resident_mib[1]:,} MiB in Kvrocks. "
+            f"Their table files ended at {self.files_mib[0]:,} and {self.files_mib[1]:,} MiB. "
+            f"The geometric mean of the CPU ratios of {len(self.counted())} loads is **{self.mean():.2f}**, "
+            f"and the worst is {worst.ratio():.2f} (`{worst.name}`)."
+        )
+
+    def save(self, path: Path) -> None:
+        def saved(rows: list[Row]) -> list[dict[str, object]]:
+            return [{"name": row.name, "title": row.title, "haypile": row.ours, "kvrocks": row.theirs} for row in rows]
+
+        path.write_text(json.dumps({**dataclasses.asdict(self), "fills": saved(self.fills), "loads": saved(self.loads)}, indent=1) + "\n")
+
+
+def read(path: Path) -> Results:
+    try:
+        saved = json.loads(path.read_text())
+        rows = {kind: [Row(row["name"], row["title"], row["haypile"], row["kvrocks"]) for row in saved[kind]] for kind in ("fills", "loads")}
+        return Results(**{**saved, **rows, "shape": Shape(**saved["shape"])})
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise SystemExit(f"{path} cannot be read as a result of --json: {error}") from error
 
 
 def haypile_options(budget_mib: int) -> list[str]:
@@ -56,103 +98,18 @@ def kvrocks_settings(budget_mib: int) -> dict[str, str | int]:
     }
 
 
-def table_files(directory: Path) -> list[Path]:
-    return [Path(folder, name) for folder, _, names in os.walk(directory) for name in names if name.endswith((".sst", ".blob"))]
-
-
-def evict(directory: Path) -> None:
-    for path in table_files(directory):
-        # A compaction may have deleted it.
-        with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
 @contextlib.contextmanager
-def uncached(directory: Path) -> Iterator[None]:
-    """Otherwise the kernel would lend the server all the free memory of the machine."""
-    ended = threading.Event()
-
-    def keep_evicting() -> None:
-        while not ended.wait(EVICT_EVERY_S):
-            evict(directory)
-
-    evict(directory)
-    thread = threading.Thread(target=keep_evicting)
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
-
-
-class Side(Server):
-    """One of the two servers, with its data in `directory`."""
-
-    def __init__(self, directory: Path, options: argparse.Namespace, budget_mib: int) -> None:
-        self.directory = directory
-        self.bench = [options.haypile, "bench", "-q"]
-        # Short runs are for trying things out, and should not consist of waiting.
-        self.rest_s = min(REST_S, options.seconds)
-        directory.mkdir(parents=True, exist_ok=True)
-        if directory.name == "haypile":
-            super().__init__([options.haypile, "server", *haypile_options(budget_mib), "--data-dir", str(directory)])
-        else:
-            settings = directory.with_suffix(".conf")
-            settings.write_text("".join(f"{key} {value}\n" for key, value in kvrocks_settings(budget_mib).items()))
-            super().__init__([options.kvrocks, "-c", str(settings), "--dir", str(directory)])
-
-    def cpu_s(self) -> float:
-        """Of all its threads, also those that have ended. /proc has it only in hundredths of a second."""
-        clock = ctypes.c_int()
-        if self.process.poll() is not None or ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)) != 0:
-            raise SystemExit(f"{self.directory.name} has ended")
-        return time.clock_gettime(clock.value)
-
-    def proc(self, file: str, name: str) -> int:
-        lines = Path(f"/proc/{self.process.pid}/{file}").read_text().splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
-
-    def used(self) -> Turn:
-        return {"cpu_us": self.cpu_s() * 1e6, "read_bytes": self.proc("io", "read_bytes"), "written_bytes": self.proc("io", "write_bytes")}
-
-    def come_to_rest(self) -> None:
-        deadline = time.monotonic() + LONGEST_UNREST_S
-        while time.monotonic() < deadline:
-            before = self.cpu_s()
-            time.sleep(self.rest_s)
-            if self.cpu_s() - before <= REST_SHARE * self.rest_s:
-                return
-        raise SystemExit(f"{self.directory.name} does not come to rest")
-
-    def files_mib(self) -> int:
-        size = 0
-        for path in table_files(self.directory):
-            with contextlib.suppress(FileNotFoundError):
-                size += path.stat().st_size
-        return size >> 20
-
-    def turn(self, load: Load, *words: str, under: tuple[str, ...] = ()) -> Turn:
-        """Runs a load, as the child of the command `under` if there is one."""
-        with tempfile.NamedTemporaryFile("r") as output, uncached(self.directory):
-            before = self.used()
-            command = [*under, *self.bench, "-p", self.port, "--json", output.name, *words, *load.words]
-            done = subprocess.run(command, capture_output=True, text=True, check=False)
-            if done.returncode != 0:
-                raise SystemExit(f"{load.title} failed on {self.directory.name}:\n{done.stdout}{done.stderr}")
-            self.come_to_rest()
-            after = self.used()
-            (outcome,) = json.load(output)["run"]["outcomes"]
-        if load.check and (answer := self.call(*load.check[0])) != str(load.check[1]):
-            raise SystemExit(f"{self.directory.name} answers {' '.join(load.check[0])} with {answer}, not {load.check[1]}")
-        operations = outcome["operations"]
-        costs = {figure: (after[figure] - before[figure]) / operations for figure in before}
-        return {**costs, "per_second": operations / outcome["seconds"], "p99_ms": outcome["latency"]["p99_us"] / 1000}
-
-
-@contextlib.contextmanager
-def running(directory: Path, options: argparse.Namespace, budget_mib: int = BUDGET_MIB) -> Iterator[Side]:
-    side = Side(directory, options, budget_mib)
+def running(directory: Path, options: argparse.Namespace, budget_mib: int = BUDGET_MIB, *more: str) -> Iterator[Side]:
+    """Starts haypile, with `more` options, if that is the directory's name, and otherwise Kvrocks."""
+    directory.mkdir(parents=True, exist_ok=True)
+    if directory.name == "haypile":
+        command = [options.haypile, "server", *haypile_options(budget_mib), *more, "--data-dir", str(directory)]
+    else:
+        settings = directory.with_suffix(".conf")
+        settings.write_text("".join(f"{key} {value}\n" for key, value in kvrocks_settings(budget_mib).items()))
+        command = [options.kvrocks, "-c", str(settings), "--dir", str(directory)]
+    # Short runs are for trying things out, and should not consist of waiting.
+    side = Side(command, directory, [options.haypile, "bench", "-q"], min(REST_S, options.seconds))
     try:
         # What a start on old data compacts belongs to no load.
         side.come_to_rest()
@@ -177,38 +134,24 @@ def mark_filled(side: Side, shape: Shape) -> None:
     side.directory.with_suffix(".filled").write_text(json.dumps(dataclasses.asdict(shape)))
 
 
-def new_seed() -> list[str]:
-    """With the keys of an earlier round or run, a server would read what it has cached."""
-    return ["--seed", str(secrets.randbits(60))]
-
-
-def show(row: Row) -> None:
-    print(f"| {' | '.join(row.cells())} |", flush=True)
-
-
 def in_turns(sides: list[Side], name: str, load: Load, rounds: int, *words: str) -> Row:
-    row = Row(name, load.title, [], [])
-    order = list(zip(sides, (row.haypile, row.kvrocks), strict=True))
-    for _ in range(rounds):
-        seed = new_seed()
-        for side, turns in order:
-            turns.append(side.turn(load, *seed, *words))
-        # A slow drift of the machine then affects both alike.
-        order.reverse()
-    show(row)
-    return row
+    return alternating(name, load.title, rounds, lambda at, seed: sides[at].turn(load, *seed, *words))
 
 
-def setup(options: argparse.Namespace) -> dict[str, str]:
+def version(program: str) -> str:
+    said = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
+    return found[0] if (found := re.search(r"\d+(\.\d+)+", said)) else "unknown"
+
+
+def circumstances() -> dict[str, str]:
     # Outside a checkout there is no commit, which is no reason not to measure.
-    commit = subprocess.getoutput(f"git -C {shlex.quote(str(report.ROOT))} rev-parse --short=8 HEAD 2>/dev/null")
-    version = subprocess.run([options.kvrocks, "--version"], capture_output=True, text=True, check=True).stdout
+    commit = subprocess.getoutput(f"git -C {shlex.quote(str(ROOT))} describe --always --dirty --abbrev=8 --exclude='*' 2>/dev/null")
+    cpu = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return {
         "Commit": commit or "unknown",
         "Date": datetime.datetime.now(datetime.UTC).date().isoformat(),
-        "Machine": report.this_machine(),
-        "Kvrocks": next((word for word in version.split() if word[0].isdigit()), "unknown"),
-        "Rounds": f"{options.rounds}, of {options.seconds:g} s for each server",
+        "Machine": f"{len(os.sched_getaffinity(0))} CPUs ({cpu[1] if cpu else platform.machine()})",
+        "Linux": platform.release().split("-")[0],
     }
 
 
@@ -219,16 +162,15 @@ def compare(options: argparse.Namespace, shape: Shape, directory: Path) -> Resul
         raise SystemExit(f"{directory} has the data of only one server: choose another --dir")
     fills, loads = {} if filled else data.fills(), data.loads()
     names = options.loads or list(loads)
-    if options.write:
-        require_standard(shape, [*fills, *names])
-    results = Results(shape, setup(options))
+    rounds = f"{options.rounds}, of {options.seconds:g} s for each server"
+    results = Results(shape, {**circumstances(), "Kvrocks": version(options.kvrocks), "Rounds": rounds})
     with running(ours, options) as haypile, running(theirs, options) as kvrocks:
         sides = [haypile, kvrocks]
-        print(report.table(HEAD, []), flush=True)
-        results.fills = [in_turns(sides, name, fill, 1) for name, fill in fills.items()]
+        print(table(HEAD, []), flush=True)
+        results.fills = [shown(in_turns(sides, name, fill, 1)) for name, fill in fills.items()]
         for side in sides:
             mark_filled(side, shape)
-        results.loads = [in_turns(sides, name, loads[name], options.rounds, "--seconds", str(options.seconds)) for name in names]
+        results.loads = [shown(in_turns(sides, name, loads[name], options.rounds, "--seconds", str(options.seconds))) for name in names]
         results.resident_mib = [side.proc("status", "VmHWM") >> 10 for side in sides]
         results.files_mib = [side.files_mib() for side in sides]
     return results
@@ -268,16 +210,18 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--incompressible", action="store_true", help="values are all random, instead of half")
     parser.add_argument("--json", type=Path, metavar="FILE", help="save the figures of every round")
     parser.add_argument("--from", dest="saved", type=Path, metavar="FILE", help="take the figures that --json has saved, and measure nothing")
-    parser.add_argument("--write", action="store_true", help="update docs/benchmarks.md, docs/kvrocks.svg and README.md")
+    parser.add_argument("--write", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--perf", type=Path, metavar="FILE", help="compare nothing, but record haypile under one load with perf")
     parser.add_argument("loads", nargs="*", metavar="LOAD", help=f"by default all: {', '.join(names)}")
     options = parser.parse_args()
     if unknown := [name for name in options.loads if name not in names]:
         parser.error(f"there is no load {unknown[0]!r}; there are {', '.join(names)}")
+    if options.write:
+        parser.error("the pages take all their figures from one run: use `run.py report --write`")
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    if options.perf and (len(options.loads) != 1 or options.write or options.json or options.saved):
-        parser.error("--perf takes exactly one load, and has no figures for --write, --json or --from")
+    if options.perf and (len(options.loads) != 1 or options.json or options.saved):
+        parser.error("--perf takes exactly one load, and has no figures for --json or --from")
     if options.json and not options.json.parent.is_dir():
         parser.error(f"--json: there is no directory {options.json.parent}")
     if not options.saved:
@@ -293,7 +237,7 @@ def main() -> None:
     options = parse()
     if options.saved:
         results = read(options.saved)
-        print(report.table(HEAD, [row.cells() for row in results.fills + results.loads]))
+        print(table(HEAD, [row.cells() for row in results.fills + results.loads]))
     else:
         shape = Shape(options.scale, options.collections, options.incompressible)
         with tempfile.TemporaryDirectory(prefix="haypile-bench-") as temporary:
@@ -304,9 +248,7 @@ def main() -> None:
             results = compare(options, shape, directory)
     print(f"\n{results.summary()}")
     if options.json:
-        options.json.write_text(json.dumps(dataclasses.asdict(results), indent=1) + "\n")
-    if options.write:
-        publish(results)
+        results.save(options.json)
 
 
 if __name__ == "__main__":

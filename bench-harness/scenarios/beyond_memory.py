@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any
 
 from forwarding import cpu_us
-from ratios import spread
+from rows import spread
 from servers import Server as Process
 from stops import Stops
 

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from ratios import Server
+from servers import Server
 
 SHOWN = {"p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9", "max_us": "longest"}
 
@@ -57,7 +57,7 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        server = Server(options.haypile, directory / "server", None)
+        server = Server([options.haypile, "server", "--admin-bind", "", "--data-dir", str(directory / "data")])
         try:
             load = Load(options.haypile, server, options.keys, directory)
             load.end(load.begin("-t", "load"))
@@ -70,7 +70,7 @@ def main() -> None:
                 saves, took = turn % 4 in (1, 2), []
                 running = load.begin(*mixed, "--rate", str(rate), "--seconds", str(options.seconds))
                 while saves and running.poll() is None:
-                    took.append(checkpoint(server, directory / "server/data/dump"))
+                    took.append(checkpoint(server, directory / "data/dump"))
                 found[saves].append(load.end(running)["latency"])
                 shown = ", ".join(f"{name} {found[saves][-1][field]}" for field, name in SHOWN.items())
                 said = f"{len(took)} checkpoints of {statistics.median(took) * 1000:.0f} ms" if took else "no checkpoint"

@@ -6,8 +6,8 @@ once over a few (hot, the control); meanwhile one client asks for one hot key an
 
     bench-harness/run.py cold --haypile PATH [--rate 2000] [--seconds 15] [--budget-mib 128] [--rounds 3]
 """
-import argparse, os, random, select, socket, statistics, subprocess, sys, tempfile, time
-from beside_redis import free_port, stop, wait_ready
+import argparse, os, random, select, shutil, socket, statistics, subprocess, sys, tempfile, time
+from servers import Server
 
 VALUE = 1024
 
@@ -74,14 +74,12 @@ def main():
     keys = opt.budget_mib * 10 * 1024 * 1024 // VALUE
     others = [c for c in sorted(os.sched_getaffinity(0)) if c != 0]
     os.sched_setaffinity(0, others)
-    base, port = tempfile.mkdtemp(prefix="haypile-cold-"), free_port()
+    base = tempfile.mkdtemp(prefix="haypile-cold-")
     # All CPUs for the server, so that its background threads get those that its core leaves.
-    server = subprocess.Popen(
-        ["taskset", "-c", "0," + ",".join(map(str, others)), opt.haypile, "server", "--port", str(port), "--data-dir",
-         os.path.join(base, "data"), "--cores", "1", "--pin-cpus", "0", "--memory-budget", f"{opt.budget_mib}MiB"],
-        stderr=subprocess.DEVNULL)
+    server = Server([opt.haypile, "server", "--data-dir", os.path.join(base, "data"), "--cores", "1", "--pin-cpus", "0",
+                     "--memory-budget", f"{opt.budget_mib}MiB"], "0," + ",".join(map(str, others)))
+    port = int(server.port)
     try:
-        wait_ready(port)
         fill(port, keys)
         time.sleep(10)
         found = {"cold": [], "hot": []}
@@ -99,7 +97,8 @@ def main():
                  for p in ("p50", "p99", "p999")}
         print(f"hot key, cold background / hot background: p50 {ratio['p50']:.2f}, p99 {ratio['p99']:.2f}, p99.9 {ratio['p999']:.2f}")
     finally:
-        stop([server], base, wait_s=70)
+        server.kill()
+        shutil.rmtree(base)
 
 
 if __name__ == "__main__":

@@ -7,9 +7,9 @@ that shares its caches and its memory.
 
     bench-harness/run.py cores --haypile PATH [--rounds 5] [--seconds 3]
 """
-import argparse, json, os, statistics, subprocess, tempfile
-from beside_redis import free_port, stop, wait_ready
-from large import cpu_us
+import argparse, json, os, shutil, statistics, subprocess, tempfile
+from forwarding import cpu_us
+from servers import Server, free_port
 
 CPUS = [0, 1]
 # Of each process that makes load. For each core there is one on either CPU.
@@ -19,24 +19,22 @@ CONNECTIONS = 12
 class Node:
     def __init__(self, haypile, base, cpus):
         self.haypile, self.cpus, cores = haypile, cpus, str(len(cpus))
-        self.out, self.port = os.path.join(base, "-".join(map(str, cpus))), free_port()
-        self.server = subprocess.Popen(
-            ["taskset", "-c", ",".join(map(str, cpus)), haypile, "server", "--port", str(self.port), "--admin-bind", "",
-             "--cores", cores, "--shards", cores, "--data-dir", self.out, "--slot-hash", "crc16",
-             "--shard-aware-ports", "on", "--shard-aware-port-base", str(free_port())], stderr=subprocess.DEVNULL)
-        wait_ready(self.port)
+        self.out = os.path.join(base, "-".join(map(str, cpus)))
+        self.server = Server(
+            [haypile, "server", "--admin-bind", "", "--cores", cores, "--shards", cores, "--data-dir", self.out, "--slot-hash", "crc16",
+             "--shard-aware-ports", "on", "--shard-aware-port-base", free_port()], ",".join(map(str, cpus)))
 
     def begin(self, *load):
-        self.before = cpu_us(self.server.pid)
+        self.before = cpu_us(self.server.process.pid)
         self.runs = [(cpu, f"{self.out}.{core}.{cpu}.json") for core in self.cpus for cpu in CPUS]
         self.loads = [subprocess.Popen(
-            ["taskset", "-c", str(cpu), self.haypile, "bench", "-p", str(self.port), "-q", "-c", str(CONNECTIONS),
+            ["taskset", "-c", str(cpu), self.haypile, "bench", "-p", self.server.port, "-q", "-c", str(CONNECTIONS),
              "--json", run, *load], stdout=subprocess.DEVNULL) for cpu, run in self.runs]
 
     def end(self):
         """CPU time in microseconds, operations, and operations a second."""
         assert all([load.wait() == 0 for load in self.loads])
-        spent = cpu_us(self.server.pid) - self.before
+        spent = cpu_us(self.server.process.pid) - self.before
         runs = [json.load(open(run))["run"]["outcomes"][0] for _, run in self.runs]
         return spent, sum(run["operations"] for run in runs), sum(run["operations"] / run["seconds"] for run in runs)
 
@@ -80,7 +78,9 @@ def main():
                           f"({min(cpu):.2f} to {max(cpu):.2f}), throughput {statistics.median(speed):.2f} "
                           f"({min(speed):.2f} to {max(speed):.2f}) times that of two nodes of one core", flush=True)
     finally:
-        stop([node.server for node in nodes], base)
+        for node in nodes:
+            node.server.kill()
+        shutil.rmtree(base)
 
 
 if __name__ == "__main__":

@@ -8,34 +8,20 @@ bound, and then a quarter of that in each round. The CPU time includes compactio
 """
 
 import argparse
-import os
 import statistics
-import time
-from pathlib import Path
 
-from servers import Machine, Server, wait_until
+from servers import Machine, Side
 
 VALUE_BYTES = 1000
 NEW_KEYS = 10**11
 
 
-def cpu_seconds(server: Server) -> float:
-    fields = Path(f"/proc/{server.process.pid}/stat").read_text().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def is_idle(server: Server) -> bool:
-    before = cpu_seconds(server)
-    time.sleep(0.5)
-    return cpu_seconds(server) - before < 0.05
-
-
-def cpu_us(machine: Machine, server: Server, sets: int, keys: int, seed: int) -> float:
-    before = cpu_seconds(server)
+def cpu_us(machine: Machine, server: Side, sets: int, keys: int, seed: int) -> float:
+    before = server.cpu_s()
     load = f"-t set -n {sets} -r {keys} -d {VALUE_BYTES} --compressible 0 -c 8 -P 16 --seed {seed}"
     machine.bench("-p", server.port, *load.split())
-    wait_until("compactions have ended", lambda: is_idle(server))
-    return (cpu_seconds(server) - before) / sets * 1e6
+    server.come_to_rest()
+    return (server.cpu_s() - before) / sets * 1e6
 
 
 def main() -> None:
@@ -45,13 +31,12 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     machine, sets = Machine(options.haypile), options.mib * 2**20 // VALUE_BYTES
-    cpus = ",".join(map(str, sorted(os.sched_getaffinity(0))))
     budget = ["--memory-budget", "256MiB"]
     bounded = [*budget, "--max-disk-bytes", f"{options.mib}MiB"]
     with (
-        machine.haypile(*bounded, "--maxmemory-policy", "allkeys-lru", cpus=cpus) as cache,
-        machine.haypile(*bounded, cpus=cpus) as fitting,
-        machine.haypile(*budget, cpus=cpus) as unbounded,
+        machine.haypile(*bounded, "--maxmemory-policy", "allkeys-lru", cpus=machine.all_cpus) as cache,
+        machine.haypile(*bounded, cpus=machine.all_cpus) as fitting,
+        machine.haypile(*budget, cpus=machine.all_cpus) as unbounded,
     ):
         sides = {"evicting": (cache, NEW_KEYS), "overwriting within the bound": (fitting, sets // 2), "without a bound": (unbounded, NEW_KEYS)}
         for server, keys in sides.values():

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hosts import Host, inside, network
-from ratios import spread
+from rows import spread
 
 MIB = 1 << 20
 PORT = 9221

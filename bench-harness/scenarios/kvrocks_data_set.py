@@ -8,11 +8,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-import report
-from beside_kvrocks import Side, in_turns, is_filled, mark_filled, positive, running
+from beside_kvrocks import HEAD, in_turns, is_filled, mark_filled, positive, running
 from kvrocks_loads import Load, Shape
-from kvrocks_results import HEAD
-from servers import Server
+from rows import shown, table
+from servers import Server, Side
 
 
 class Data(Protocol):
@@ -68,8 +67,8 @@ def compare(scenario: str, description: str | None, data_of_scale: Callable[[flo
                 if not filled[side.directory.name]:
                     fill(side, data)
                     mark_filled(side, shape)
-            print(report.table(HEAD, []), flush=True)
-            rows = [in_turns(sides, name, loads[name], options.rounds, *pace) for name in options.loads or loads]
+            print(table(HEAD, []), flush=True)
+            rows = [shown(in_turns(sides, name, loads[name], options.rounds, *pace)) for name in options.loads or loads]
             print(f"geometric mean: {statistics.geometric_mean(row.ratio() for row in rows):.2f}")
             for side in sides:
                 print(f"{side.directory.name}: {side.files_mib()} MiB of files, at most {side.proc('status', 'VmHWM') >> 10} MiB resident")

@@ -3,9 +3,9 @@ fields does to a neighbour while it is read whole, and how long its DEL takes.
 
     bench-harness/run.py large --haypile PATH [--fields 10000000] [--seconds 10]
 """
-import argparse, os, re, socket, statistics, subprocess, tempfile, threading, time
-from beside_redis import free_port, haypile, stop, wait_ready
+import argparse, os, re, shutil, socket, statistics, subprocess, tempfile, threading, time
 from forwarding import cpu_us
+from servers import Server
 
 
 class Line:
@@ -35,21 +35,20 @@ def main():
     ask.add_argument("--cpu", type=int, default=0)
     opt = ask.parse_args()
     others = ",".join(str(c) for c in sorted(os.sched_getaffinity(0)) if c != opt.cpu)
-    base, port = tempfile.mkdtemp(prefix="haypile-large-"), free_port()
+    base = tempfile.mkdtemp(prefix="haypile-large-")
     data = os.path.join(base, "data")
-    server = haypile(opt.haypile, data, port, opt.cpu, "everysec", ["--memory-budget", "1GiB"])
+    server = Server([opt.haypile, "server", "--data-dir", data, "--cores", "1", "--shards", "1", "--pin-cpus", str(opt.cpu), "--memory-budget", "1GiB"])
+    port = int(server.port)
     try:
-        wait_ready(port)
-
         def bench(*args):
             run = subprocess.run(["taskset", "-c", others, opt.haypile, "bench", "-p", str(port)] + list(args),
                                  check=True, capture_output=True, text=True)
             return run.stdout
 
         def cost(count, *command):
-            before = cpu_us(server.pid)
+            before = cpu_us(server.process.pid)
             bench("-r", str(opt.members), "-n", str(count), "-q", "--", *command)
-            return (cpu_us(server.pid) - before) / count
+            return (cpu_us(server.process.pid) - before) / count
 
         # Scores and members are drawn in turn, so the members are the odd numbers.
         for name, members in (("small", 1000), ("large", opt.members)):
@@ -85,9 +84,9 @@ def main():
         # What was written is still being compacted, which both measurements would feel in another way.
         busy_until = time.monotonic() + 120
         while time.monotonic() < busy_until:
-            before = cpu_us(server.pid)
+            before = cpu_us(server.process.pid)
             time.sleep(1)
-            if cpu_us(server.pid) - before < 50_000:
+            if cpu_us(server.process.pid) - before < 50_000:
                 break
         def read_whole(enough):
             # It shares a CPU with the load, which must not wait for it.
@@ -99,7 +98,7 @@ def main():
             own.socket.close()
 
         def resident():
-            return int(re.search(r"VmRSS:\s+(\d+)", open(f"/proc/{server.pid}/status").read())[1]) >> 10
+            return int(re.search(r"VmRSS:\s+(\d+)", open(f"/proc/{server.process.pid}/status").read())[1]) >> 10
 
         bytes_read, ratios, most = [0], [], 0
         for _ in range(opt.rounds):
@@ -126,7 +125,8 @@ def main():
         took_ms = (time.perf_counter() - began) * 1000
         print(f"  DEL {reply.decode().strip()} in {took_ms:.2f} ms; tables hold {before} MiB", flush=True)
     finally:
-        stop([server], base, 60)
+        server.kill()
+        shutil.rmtree(base)
 
 
 if __name__ == "__main__":

@@ -13,10 +13,11 @@ import tempfile
 from pathlib import Path
 
 from applications import Data
-from beside_kvrocks import is_filled, mark_filled, new_seed, positive, running, uncached
+from beside_kvrocks import is_filled, mark_filled, positive, running
 from kvrocks_data_set import fill, send
 from kvrocks_loads import Shape
-from servers import LOGGED, Server
+from rows import new_seed
+from servers import LOGGED, Server, uncached
 
 BUDGET_MIB = 128
 

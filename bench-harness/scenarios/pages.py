@@ -9,10 +9,9 @@ import argparse
 import tempfile
 from pathlib import Path
 
-import report
 from beside_kvrocks import in_turns, positive, running
 from kvrocks_loads import SCORE, Keys
-from kvrocks_results import HEAD
+from rows import head, shown, table
 
 MEMBER = "player:__below_500__"
 LOADS = {
@@ -39,11 +38,11 @@ def main() -> None:
     ):
         if (reply := plain.call("CONFIG", "SET", "sorted-set-pages", "no")) != "OK":
             raise SystemExit(reply)
-        print(report.table(["With pages / without", *HEAD[1:]], []), flush=True)
-        in_turns([paged, plain], "fill", sets.fill("ZADD of 50 new members", "ZADD", f"{SCORE} player:__element__", "ZCARD"), 1)
+        print(table(head("With pages / without"), []), flush=True)
+        shown(in_turns([paged, plain], "fill", sets.fill("ZADD of 50 new members", "ZADD", f"{SCORE} player:__element__", "ZCARD"), 1))
         files = f"files after the fill: {paged.files_mib()} / {plain.files_mib()} MiB"
         for name, (title, command) in LOADS.items():
-            in_turns([paged, plain], name, sets.load(title, command), options.rounds, "--seconds", str(options.seconds))
+            shown(in_turns([paged, plain], name, sets.load(title, command), options.rounds, "--seconds", str(options.seconds)))
         print(files)
 
 

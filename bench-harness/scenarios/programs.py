@@ -6,19 +6,17 @@ EVAL of one GET, MULTI of ten SETs, and PUBLISH to 100 subscribers. Both servers
 CPU, the load on the others.
 """
 import argparse
-import os
 import random
 import selectors
 import socket
 import subprocess
 import sys
-import tempfile
-import time
-from itertools import pairwise
-from pathlib import Path
 
-from ratios import KEYS, Server, shown
+from report_redis import benchmark
+from rows import Turn, alternating, head, shown, table
+from servers import Machine, Side
 
+KEYS = 100_000
 CONNECTIONS = 50
 SUBSCRIBERS = 100
 EVAL = ["EVAL", "return redis.call('GET',KEYS[1])", "1", "key:__rand_int__"]
@@ -58,30 +56,21 @@ def subscribe(port: str) -> None:
             key.data.recv(1 << 20)
 
 
-def run(server: Server, test: str, count: int) -> None:
+def run(machine: Machine, side: Side, test: str, count: int) -> Turn:
     if test == "multi":
-        own = [sys.executable, __file__, "--transactions", server.port, str(count)]
-        subprocess.run(["taskset", "-c", ",".join(map(str, server.others)), *own], check=True)
-        return
+        subprocess.run(["taskset", "-c", machine.load_cpus, sys.executable, __file__, "--transactions", side.port, str(count)], check=True)
+        return {"operations": count}
     words = EVAL if test == "eval" else ["PUBLISH", "news", "x" * 20]
-    server.load("-n", str(count), "-r", str(KEYS), "-q", *words)
+    return benchmark(machine.load_cpus, count, "-p", side.port, "-r", str(KEYS), *words)
 
 
-def compare(servers: list[Server], test: str, rounds: int) -> None:
-    count = COUNTS[test]
-    for server in servers:
-        run(server, test, count // 4)
-    time.sleep(1)
-    marks: list[list[float]] = [[], []]
-    for turn in range(rounds):
-        for at in (0, 1) if turn % 2 == 0 else (1, 0):
-            marks[at].append(servers[at].cpu_us())
-            run(servers[at], test, count)
-    time.sleep(2)
+def compare(machine: Machine, sides: list[Side], test: str, rounds: int) -> None:
+    def turn(at: int, count: int) -> Turn:
+        return sides[at].charged(lambda: run(machine, sides[at], test, count))
+
     for at in (0, 1):
-        marks[at].append(servers[at].cpu_us())
-    ours, theirs = ([(end - begin) / count for begin, end in pairwise(of)] for of in marks)
-    shown(test, ours, theirs, "us")
+        turn(at, COUNTS[test] // 4)
+    shown(alternating(test, test.upper(), rounds, lambda at, _: turn(at, COUNTS[test])), ["cpu_us"])
 
 
 def main() -> None:
@@ -89,29 +78,25 @@ def main() -> None:
     parser.add_argument("--haypile", required=True, help="the binary")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
-    cpu = min(os.sched_getaffinity(0))
-    servers: list[Server] = []
+    machine = Machine(options.haypile)
     readers: list[subprocess.Popen[str]] = []
-    with tempfile.TemporaryDirectory() as directory:
+    with machine.haypile() as haypile, machine.redis("redis-server") as redis:
         try:
-            for name, binary in (("haypile", options.haypile), ("redis", "redis-server")):
-                servers.append(Server(binary, Path(directory, name), cpu))
-            for server in servers:
-                server.run("set", 3 * KEYS, 64)
-            compare(servers, "eval", options.rounds)
-            compare(servers, "multi", options.rounds)
-            for server in servers:
-                others = ",".join(map(str, server.others))
-                own = [sys.executable, __file__, "--subscribe", server.port]
-                readers.append(subprocess.Popen(["taskset", "-c", others, *own], stdout=subprocess.PIPE, text=True))
+            sides = [haypile, redis]
+            for side in sides:
+                machine.bench("-p", side.port, "-t", "load", "-r", str(KEYS), "-d", "3", "-P", "64")
+            print(table(head("haypile / Redis", ["cpu_us"]), []), flush=True)
+            compare(machine, sides, "eval", options.rounds)
+            compare(machine, sides, "multi", options.rounds)
+            for side in sides:
+                own = [sys.executable, __file__, "--subscribe", side.port]
+                readers.append(subprocess.Popen(["taskset", "-c", machine.load_cpus, *own], stdout=subprocess.PIPE, text=True))
                 assert readers[-1].stdout is not None
                 readers[-1].stdout.readline()
-            compare(servers, "publish", options.rounds)
+            compare(machine, sides, "publish", options.rounds)
         finally:
             for reader in readers:
                 reader.kill()
-            for server in servers:
-                server.close()
 
 
 if __name__ == "__main__":

@@ -3,9 +3,9 @@ fixed rate, how fast it applies what it missed, and how fast a copy is.
 
     bench-harness/run.py replication --haypile PATH [--rounds 3] [--count 200000] [--rate 10000]
 """
-import argparse, contextlib, os, socket, statistics, subprocess, tempfile, threading, time
-from beside_redis import free_port, stop, wait_ready
+import argparse, contextlib, os, shutil, socket, statistics, subprocess, tempfile, threading, time
 from large import Line, cpu_us
+from servers import Server, free_port
 
 
 def replication(port):
@@ -67,6 +67,13 @@ def pass_on(source, to, copy):
 LONG = ["--binlog-retention-bytes", "4GiB"]
 
 
+def stop(processes, directory):
+    for process in processes:
+        process.terminate()
+        process.wait()
+    shutil.rmtree(directory, ignore_errors=True)
+
+
 def main():
     ask = argparse.ArgumentParser()
     ask.add_argument("--haypile", required=True)
@@ -76,14 +83,11 @@ def main():
     ask.add_argument("--size", type=int, default=128)
     ask.add_argument("--writes", type=int, default=1_000_000, help="of the recorded stream, for each of three pipelines")
     opt = ask.parse_args()
-    base, ports = tempfile.mkdtemp(prefix="haypile-replication-"), [free_port(), free_port()]
+    base, ports = tempfile.mkdtemp(prefix="haypile-replication-"), [int(free_port()), int(free_port())]
 
     def start(at, *args):
-        server = subprocess.Popen(
-            [opt.haypile, "server", "--port", str(ports[at]), "--admin-bind", "", "--cores", "1", "--memory-budget",
-             "1GiB", "--data-dir", os.path.join(base, str(at)), *args], stderr=subprocess.DEVNULL)
-        wait_ready(ports[at])
-        return server
+        command = [opt.haypile, "server", "--admin-bind", "", "--cores", "1", "--memory-budget", "1GiB", "--data-dir", os.path.join(base, str(at))]
+        return Server([*command, *args], port=str(ports[at])).process
 
     def copy(keys, size):
         """Of what no log holds any more; each node's core has a CPU to itself."""

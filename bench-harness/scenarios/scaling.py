@@ -39,21 +39,16 @@ class Step:
     cpu_us: float
 
 
-def cpu_us(server: Server) -> float:
-    fields = Path(f"/proc/{server.process.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
-
-
 def run(binary: str, server: Server, cores: int, words: list[str]) -> Step:
     size = ["-c", str(CONNECTIONS_PER_CORE * cores), "-r", str(KEYS_PER_CORE * cores), "--threads", str((cores + 1) // 2)]
     with tempfile.NamedTemporaryFile("r") as output:
-        before = cpu_us(server)
+        before = server.cpu_s()
         command = [binary, "bench", "-q", "-p", server.port, "-d", "200", "--json", output.name, *size, *words]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise SystemExit(f"{' '.join(command)}:\n{done.stdout}{done.stderr}")
         outcome = json.load(output)["run"]["outcomes"][0]
-    return Step(cores, outcome["operations"] / outcome["seconds"], (cpu_us(server) - before) / outcome["operations"])
+    return Step(cores, outcome["operations"] / outcome["seconds"], (server.cpu_s() - before) * 1e6 / outcome["operations"])
 
 
 def doubling(most: int) -> Iterator[int]:

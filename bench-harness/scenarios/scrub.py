@@ -10,11 +10,10 @@ import json
 import tempfile
 from pathlib import Path
 
-import report
-from beside_kvrocks import Side, new_seed, positive, running, show
+from beside_kvrocks import positive, running
 from kvrocks_loads import Data, Load, Shape
-from kvrocks_results import HEAD, Row, Turn
-from servers import wait_until
+from rows import Row, Turn, head, new_seed, shown, table
+from servers import Side, wait_until
 
 RATE = "scrub-bytes-per-second"
 
@@ -47,14 +46,14 @@ def main() -> None:
         running(Path(directory, "haypile"), options, 128) as side,
     ):
         side.turn(data.fills()["fill-strings"], *new_seed())
-        print(report.table(["With a scrub / without", *HEAD[1:]], []), flush=True)
+        print(table(head("With a scrub / without"), []), flush=True)
         for name in ("get", "get-zipf"):
             load, scrubbed, alone = data.loads()[name], [], []
             side.turn(load, *new_seed(), *seconds)
             for _ in range(options.rounds):
                 alone.append(side.turn(load, *new_seed(), *seconds))
                 scrubbed.append(during_scrub(side, load, *new_seed(), *seconds))
-            show(Row(name, load.title, scrubbed, alone))
+            shown(Row(name, load.title, scrubbed, alone))
 
 
 if __name__ == "__main__":

@@ -21,9 +21,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
 
-import report
 from applications import Data
 from kvrocks_data_set import send
+from rows import table
 from servers import Server, free_port, wait_until
 
 SETTINGS = [
@@ -163,7 +163,7 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> list[str]:
         means = [[statistics.mean(sample[node][at] for sample in quarter) for quarter in quarters[2:]] for node in range(3)]
         rows.append([name, *(f"{third:.0f}, then {fourth:.0f}" for third, fourth in means)])
         failures += [f"not level: {name}"] if any(fourth > RISE_MAX * third for third, fourth in means) else []
-    print(report.table(["Mean of the last two quarters", "Node 1", "Node 2", "Node 3"], rows))
+    print(table(["Mean of the last two quarters", "Node 1", "Node 2", "Node 3"], rows))
     return failures
 
 

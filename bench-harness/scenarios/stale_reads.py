@@ -9,12 +9,12 @@ import argparse
 import contextlib
 import time
 
-from servers import Machine, Server
+from servers import Machine, Side
 
 WRITES = 2000
 
 
-def stale_percent(servers: list[Server]) -> float:
+def stale_percent(servers: list[Side]) -> float:
     # Here, so that --help works without it.
     import redis
 

@@ -10,12 +10,12 @@ import csv
 import random
 import select
 import socket
-import statistics
 import time
 from binascii import crc32
 
 from forwarding import cpu_us
 from majority import ask, start
+from rows import Row, Turn, alternating, head, table
 
 PORT = 7101
 SLOTS = 1024
@@ -31,9 +31,7 @@ def keys_of(port: int) -> list[str]:
     return [key for key in (f"key:{number}" for number in range(100_000)) if crc32(key.encode()) % SLOTS in slots]
 
 
-def turn(pids: list[str], keys: tuple[list[str], list[str]], clients: int, seconds: float) -> tuple[float, float]:
-    """The CPU for a transaction in microseconds, and transactions a second."""
-
+def turn(pids: list[str], keys: tuple[list[str], list[str]], clients: int, seconds: float) -> Turn:
     def send(client: socket.socket) -> None:
         sets = "".join(f"SET {random.choice(of_node)} value\r\n" for of_node in keys)
         client.sendall(f"MULTI\r\n{sets}EXEC\r\n".encode())
@@ -57,7 +55,20 @@ def turn(pids: list[str], keys: tuple[list[str], list[str]], clients: int, secon
     took = time.monotonic() - began
     # The nodes delete the last decisions.
     time.sleep(0.6)
-    return (sum(map(cpu_us, pids)) - before) / count, count / took
+    return {"cpu_us": (sum(map(cpu_us, pids)) - before) / count, "per_second": count / took}
+
+
+def compare(haypile: str, clients: int, seconds: float, rounds: int, consistency: str) -> Row:
+    cluster, _ = start(haypile, PORT, "--cluster-consistency", consistency)
+    try:
+        ports = [int(port) for port in sorted(set(next(csv.reader([ask(PORT, "CLUSTER", "SLOTS")]))[3::6]))]
+        pids = [ask(port, "INFO", "server").split("process_id:")[1].split()[0] for port in ports]
+        own, other = keys_of(PORT), keys_of(ports[1])
+        title = f"{clients} clients" if clients > 1 else "One client"
+        return alternating("multi", title, rounds, lambda side, _: turn(pids, (own, (other, own)[side]), clients, seconds))
+    finally:
+        cluster.terminate()
+        cluster.wait()
 
 
 def main() -> None:
@@ -68,24 +79,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--consistency", default="majority")
     options = parser.parse_args()
-    cluster, _ = start(options.haypile, PORT, "--cluster-consistency", options.consistency)
-    try:
-        ports = [int(port) for port in sorted(set(next(csv.reader([ask(PORT, "CLUSTER", "SLOTS")]))[3::6]))]
-        pids = [ask(port, "INFO", "server").split("process_id:")[1].split()[0] for port in ports]
-        own, other = keys_of(PORT), keys_of(ports[1])
-        kinds = {"one node": (own, own), "two nodes": (own, other)}
-        rounds = [
-            {kind: turn(pids, keys, options.clients, options.seconds) for kind, keys in kinds.items()}
-            for _ in range(options.rounds)
-        ]
-    finally:
-        cluster.terminate()
-        cluster.wait()
-    for kind in kinds:
-        cpu, rate = (statistics.median(of[kind][at] for of in rounds) for at in range(2))
-        print(f"{kind}: {cpu:.0f} us of CPU, {rate:.0f} a second")
-    ratios = sorted(of["two nodes"][0] / of["one node"][0] for of in rounds)
-    print(f"CPU, ratio: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+    row, figures = compare(options.haypile, options.clients, options.seconds, options.rounds, options.consistency), ["cpu_us", "per_second"]
+    print(table(head("On two nodes / on one", figures), [row.cells(figures)]))
 
 
 if __name__ == "__main__":

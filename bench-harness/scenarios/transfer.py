@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ratios import Server
+from servers import Server
 
 MIB = 1 << 20
 
@@ -34,7 +34,7 @@ def write_file(path: Path, size: int) -> None:
 def used_s(server: Server | None) -> float:
     """CPU time of a server and of the programs that have ended."""
     ended = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return ended.ru_utime + ended.ru_stime + (server.cpu_us() / 1e6 if server else 0)
+    return ended.ru_utime + ended.ru_stime + (server.cpu_s() if server else 0)
 
 
 class Figures:
@@ -67,10 +67,13 @@ def main() -> None:
     def haypile(*arguments: str) -> None:
         subprocess.run([options.haypile, *arguments], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
+    def serve(data: Path) -> Server:
+        return Server([options.haypile, "server", "--admin-bind", "", "--data-dir", str(data)])
+
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         file = directory / "all.rdb"
-        full = Server(options.haypile, directory / "full", None)
+        full = serve(directory / "full")
         try:
             keys = options.mib * MIB // options.value
             haypile("bench", "-p", full.port, "-t", "load", "-r", str(keys), "-d", str(options.value), "--random-values")
@@ -79,7 +82,7 @@ def main() -> None:
             for _ in range(options.rounds):
                 figures.measure("the disk", None, lambda: write_file(directory / "plain", figures.size))
                 figures.measure("export", full, haypile, "export", "-p", full.port, str(file))
-                empty = Server(options.haypile, directory / "empty", None)
+                empty = serve(directory / "empty")
                 try:
                     figures.measure("import into a server", empty, haypile, "import", str(file), "-p", empty.port)
                 finally:

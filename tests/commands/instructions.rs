@@ -144,7 +144,7 @@ fn commands_cost_no_more_instructions_than_before() {
 /// What one connection sends at once, as a number of commands and the command for some keys.
 type Request = (u64, fn(&mut dyn FnMut() -> String) -> Vec<Vec<u8>>);
 
-/// With the most that each may cost on 32 cores, in times of its cost on one: a fifth more than in docs/benchmarks.md.
+/// With the most that each may cost on 32 cores, in times of its cost on one: about a fifth more than it does.
 const ON_MANY_CORES: [(&str, Request, f64); 4] = [
     ("GET", (16, |key| args!["GET", key()]), 1.9),
     ("SET", (16, |key| args!["SET", key(), [b'v'; 200]]), 1.8),

@@ -226,6 +226,19 @@ fn scenarios_run_by_name_and_by_their_links() {
     // The scenario divides by CPU time, which /proc may count as none if it is less than 20 ms.
     compared.args(["-t", "incr", "-n", "200000", "-P", "16", "--rounds", "1"]);
     assert!(text(run(compared)).contains("us with it"));
+
+    let binary = binary.to_str().expect("it is text");
+    for (words, expected) in [
+        ("beside-redis --only get --keys 100 --hot 10 --count 100 --rounds 1", "`get-16`"),
+        ("types-beside-redis --only lrange_100 --keys 100 --count 100 --rounds 1", "`lrange_100-1`"),
+        ("ratios cpu --tls --keys 100 --count 100 --rounds 1 lpop", "`lpop-1`"),
+        ("ratios defaults --keys 100 --count 100 --rounds 1 set", "`set-16`"),
+        ("fill --seconds 1", "the quiet client"),
+        ("fast-path --scale 0.002 --rounds 1", "time-slices"),
+    ] {
+        let words: Vec<_> = words.split(' ').chain(["--haypile", binary]).collect();
+        assert!(text(run(script("run.py", &words))).contains(expected), "{words:?}");
+    }
 }
 
 #[test]
@@ -256,46 +269,73 @@ shift 2
 exec redis-server --bind 127.0.0.1 --save '' "$@"
 "#;
 
-#[test]
-fn the_comparison_with_kvrocks_runs_every_load_and_is_published() {
+/// A new directory with that script as `kvrocks`.
+fn with_stand_in() -> TempDir {
     let dir = TempDir::new().expect("there is room");
+    let path = dir.path().join("kvrocks");
+    std::fs::write(&path, STAND_IN).expect("there is room");
+    std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("it is ours");
+    dir
+}
+
+#[test]
+fn the_comparison_with_kvrocks_runs_every_load_and_is_saved() {
+    let dir = with_stand_in();
+    let scenario = |words: &str| {
+        let mut command = Command::new("python3");
+        command.current_dir(dir.path()).arg(haypile_tests::repository().join("bench-harness/run.py"));
+        command.args(["beside-kvrocks", "--haypile"]).arg(haypile_binary()).args(words.split(' '));
+        String::from_utf8(run(command).stdout).expect("it is text")
+    };
+    let table = scenario("--kvrocks ./kvrocks --scale 0.002 --rounds 1 --seconds 0.05 --json run.json");
+    assert_eq!(table.lines().filter(|line| line.contains(" | `")).count(), 18 + 6, "{table}");
+    assert_eq!(scenario("--from run.json"), table);
+}
+
+#[test]
+fn only_a_complete_report_is_published() {
+    let dir = with_stand_in();
     let at = |name: &str| dir.path().join(name);
     // The scenario writes to the pages beside it, so it runs in a copy.
     let mut copy = Command::new("cp");
     copy.current_dir(haypile_tests::repository());
     copy.args(["-r", "bench-harness", "docs", "README.md"]).arg(dir.path());
     run(copy);
-    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
-    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
-    let scenario = |words: &str| {
+    let report = |words: &str| {
         let mut command = Command::new("python3");
-        command.current_dir(dir.path()).args(["bench-harness/run.py", "beside-kvrocks", "--haypile"]);
-        command.arg(haypile_binary()).args(words.split(' '));
+        command.current_dir(dir.path()).args(["bench-harness/run.py", "report", "--haypile"]);
+        command.arg(haypile_binary()).args(["--kvrocks", "./kvrocks"]).args(words.split(' '));
         command
     };
-    run(scenario("--kvrocks ./kvrocks --scale 0.002 --rounds 1 --seconds 0.05 --json run.json"));
-    let refused = scenario("--from run.json --write").output().expect("it starts");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--write needs"), "{refused:?}");
+    run(report("--scale 0.001 --rounds 1 --seconds 0.05 --json run.json kvrocks latency redis"));
+    let refusal =
+        |words: &str| String::from_utf8(report(words).output().expect("it starts").stderr).expect("text");
+    assert!(refusal("--from run.json --write").contains("is from another commit, machine or options"));
 
     let mut saved = json(&at("run.json"));
-    saved["shape"]["scale"] = 1.into();
-    saved["loads"][0]["title"] = "a < b".into();
+    for part in ["beyond-memory", "replica", "cluster", "fast-paths"] {
+        saved["parts"][part] = serde_json::json!({});
+    }
+    saved["parts"]["kvrocks"]["reads"][0]["title"] = "a < b".into();
     std::fs::write(at("run.json"), saved.to_string()).expect("there is room");
-    run(scenario("--from run.json --write"));
+    assert!(refusal("--from run.json --write").contains("--write needs"));
+
+    (saved["sizes"]["scale"], saved["sizes"]["seconds"]) = (1.into(), 1.into());
+    saved["setup"]["Rounds"] = "3".into();
+    std::fs::write(at("run.json"), saved.to_string()).expect("there is room");
+    run(report("--from run.json --write"));
     let page = |name: &str| std::fs::read_to_string(at(name)).expect("it was written");
-    assert!(page("README.md").contains("CPU time of Kvrocks 0.1"));
-    assert!(page("docs/benchmarks.md").contains("| a < b | `get` |"));
-    let chart = page("docs/kvrocks.svg");
+    assert!(page("README.md").contains("CPU time beside Kvrocks 0.1"));
+    assert!(page("docs/benchmarks.md").contains("| a < b | 40 |"));
+    let chart = page("docs/speed.svg");
     assert!(chart.contains("a &lt; b"), "{chart}");
-    assert_eq!(chart.matches("<rect x=").count(), 18 + 6);
+    assert_eq!(chart.matches("<rect x=").count(), 4 * 3 + 5);
 }
 
 #[test]
 fn the_loads_of_small_changes_find_the_keys_of_their_fill() {
-    let dir = TempDir::new().expect("there is room");
+    let dir = with_stand_in();
     let at = |name: &str| dir.path().join(name);
-    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
-    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
     let mut scenario = Command::new("python3");
     scenario.current_dir(dir.path()).arg(haypile_tests::repository().join("bench-harness/run.py"));
     scenario.args(["small-changes", "--haypile"]).arg(haypile_binary());
@@ -310,10 +350,8 @@ fn the_loads_of_small_changes_find_the_keys_of_their_fill() {
 
 #[test]
 fn latency_at_fixed_rates_is_drawn_without_the_runs_that_failed() {
-    let dir = TempDir::new().expect("there is room");
+    let dir = with_stand_in();
     let at = |name: &str| dir.path().join(name);
-    std::fs::write(at("kvrocks"), STAND_IN).expect("there is room");
-    std::fs::set_permissions(at("kvrocks"), PermissionsExt::from_mode(0o755)).expect("it is ours");
     let mut scenario = Command::new("python3");
     scenario.current_dir(dir.path()).arg(haypile_tests::repository().join("bench-harness/run.py"));
     scenario.args(["latency", "--haypile"]).arg(haypile_binary());
