@@ -18,7 +18,6 @@ import argparse
 import contextlib
 import json
 import os
-import secrets
 import shutil
 import statistics
 import subprocess
@@ -29,9 +28,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from forwarding import cpu_us
-from rows import spread
-from servers import Server as Process
+from kvrocks_loads import Load
+from rows import new_seed, spread
+from servers import LOGGED, Side
 from stops import Stops
 
 MIB = 1 << 20
@@ -39,44 +38,30 @@ VALUE_BYTES = 1000
 CONNECTIONS = 50
 
 
-class Server(Process):
-    """A server of its own, with its data in `directory`."""
+class Server(Side):
+    """A server of its own, whose command ends with its data directory."""
 
     def __init__(self, name: str, command: list[str], haypile: str) -> None:
-        super().__init__(command)
+        super().__init__(command, Path(command[-1]), [haypile, "bench", "-q", "-d", str(VALUE_BYTES), "--random-values"], rest_s=2)
         self.name = name
-        self.bench = [haypile, "bench", "-q", "-p", self.port, "-d", str(VALUE_BYTES), "--random-values"]
 
     def load(self, keys: int) -> None:
-        subprocess.run([*self.bench, "-t", "load", "-r", str(keys), "-P", "16"], check=True, capture_output=True)
+        self.outcome("-t", "load", "-r", str(keys), "-P", "16")
 
-    def run(self, *words: str) -> dict[str, Any]:
-        with tempfile.NamedTemporaryFile("r") as output:
-            # With the same numbers again, it would read what the last run has cached.
-            subprocess.run([*self.bench, *words, "--seed", str(secrets.randbits(60)), "--json", output.name], check=True, capture_output=True)
-            (outcome,) = json.load(output)["run"]["outcomes"]
-        return dict(outcome)
-
-    def await_rest(self) -> None:
-        """Waits for two seconds in which it takes hardly any CPU."""
-        for _ in range(600):
-            before = cpu_us(self.process.pid)
-            time.sleep(2)
-            if cpu_us(self.process.pid) - before < 50_000:
-                return
-        raise SystemExit(f"{self.name} does not come to rest")
+    def outcome(self, *words: str) -> dict[str, Any]:
+        return self.run(Load("a load", list(words)), *new_seed())
 
 
-def command_of(binary: str, options: argparse.Namespace, data: Path) -> list[str]:
-    return [binary, "server", "--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB", "--data-dir", str(data)]
+def command_of(binary: str, options: argparse.Namespace, data: Path, *more: str) -> list[str]:
+    return [binary, "server", "--admin-bind", "", "--cores", "1", "--memory-budget", f"{options.budget_mib}MiB", *more, "--data-dir", str(data)]
 
 
 def haypile(options: argparse.Namespace, directory: Path, *more: str) -> Server:
-    return Server("haypile", [*command_of(options.haypile, options, directory / "haypile"), *more], options.haypile)
+    return Server("haypile", command_of(options.haypile, options, directory / "haypile", *more), options.haypile)
 
 
 def redis(options: argparse.Namespace, directory: Path) -> Server:
-    flags = ["--dir", str(directory), "--save", "", "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]
+    flags = [*LOGGED, "--dir", str(directory)]
     return Server("redis", ["redis-server", *flags], options.haypile)
 
 
@@ -96,7 +81,7 @@ def latency(options: argparse.Namespace, directory: Path) -> None:
         for _ in range(options.rounds):
             for server in servers:
                 with Stops() as stops:
-                    outcome = server.run(*words)
+                    outcome = server.outcome(*words)
                 seconds = stops.quiet(outcome)
                 quiet[server.name] += seconds
                 took = outcome["latency"]
@@ -127,9 +112,9 @@ def device(options: argparse.Namespace, directory: Path) -> tuple[float, float, 
 
 def get(server: Server, count: int, seconds: int) -> tuple[float, float, float]:
     """As `device`, for GETs of so many keys."""
-    before = cpu_us(str(server.process.pid))
-    outcome = server.run("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(seconds))
-    used = (cpu_us(str(server.process.pid)) - before) / outcome["operations"]
+    before = server.cpu_s()
+    outcome = server.outcome("-t", "get", "-r", str(count), "-c", str(CONNECTIONS), "--seconds", str(seconds))
+    used = (server.cpu_s() - before) * 1e6 / outcome["operations"]
     return outcome["operations"] / outcome["seconds"], outcome["latency"]["p99_us"], used
 
 
@@ -149,7 +134,7 @@ def cold(options: argparse.Namespace, directory: Path) -> None:
         server.load(count)
     # For the compactions of the last memtables.
     with contextlib.closing(haypile(options, directory)) as server:
-        server.await_rest()
+        server.come_to_rest()
     sources = {"the disk, through the kernel's cache": ("no", False), "the disk, directly": ("yes", False), "the kernel's cache": ("no", True)}
     for _ in range(options.rounds):
         reads, slowest, read_us = device(options, directory)
@@ -190,7 +175,7 @@ def log(options: argparse.Namespace, directory: Path) -> None:
         stack.callback(reading.terminate)
         found: dict[str, list[dict[str, float]]] = {server.name: [] for server in servers}
         for server in servers * options.rounds:
-            running = pool.submit(server.run, *words)
+            running = pool.submit(server.outcome, *words)
             while not running.done():
                 set_kernel_cache([*directory.glob("*/shard-*/*/*.log"), *directory.glob("appendonlydir/*.aof")], is_full=False)
                 time.sleep(0.1)
@@ -208,7 +193,7 @@ def start(options: argparse.Namespace, directory: Path) -> None:
         count = keys(options, 2.5)
         server.load(count)
         for _ in range(options.rounds):
-            server.run("-t", "set", "-r", str(count), "-P", "16", "--seconds", str(options.seconds))
+            server.outcome("-t", "set", "-r", str(count), "-P", "16", "--seconds", str(options.seconds))
             server.kill()
             began = time.monotonic()
             server.start()

@@ -4,12 +4,13 @@
 """
 import argparse
 import os
-import socket
 import statistics
 import subprocess
 import tempfile
-import time
 from pathlib import Path
+
+from rows import spread
+from servers import Server
 
 KEYS = 100_000
 
@@ -20,33 +21,16 @@ def cpu_us(pid: int | str) -> float:
     return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
 
 
-class Node:
+class Node(Server):
     """A node in sharding mode, on one core."""
 
     def __init__(self, binary: str, directory: Path) -> None:
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self.port = str(free.getsockname()[1])
         flags = ["--cores", "1", "--shards", "1", "--instance-mode", "sharding", "--slot-forward", "yes"]
-        command = [binary, "server", "--port", self.port, "--admin-bind", "", "--data-dir", str(directory), *flags]
-        self.process = subprocess.Popen(command, stderr=subprocess.DEVNULL)
-        for _ in range(300):
-            if self.ask("PING") == "PONG":
-                return
-            time.sleep(0.1)
-        raise SystemExit("the node does not answer")
-
-    def ask(self, *words: str) -> str:
-        said = subprocess.run(["redis-cli", "-p", self.port, *words], capture_output=True, text=True, check=False)
-        return said.stdout.strip()
+        super().__init__([binary, "server", "--admin-bind", "", "--data-dir", str(directory), *flags])
 
     def load(self, test: str, count: int, pipeline: int) -> None:
         options = ["-t", test, "-n", str(count), "-r", str(KEYS), "-P", str(pipeline), "-q"]
         subprocess.run(["redis-benchmark", "-p", self.port, *options], capture_output=True, check=True)
-
-    def stop(self) -> None:
-        self.process.terminate()
-        self.process.wait()
 
 
 def measure(nodes: list[Node], asked: Node, count: int, pipeline: int) -> float:
@@ -66,7 +50,7 @@ def main() -> None:
         try:
             asked, owner = nodes
             for order in ("ADDSLOTS 0-1023", f"MIGRATESLOT 0-1023 127.0.0.1 {owner.port}"):
-                if (said := asked.ask("PKCLUSTER", *order.split())) != "OK":
+                if (said := asked.call("PKCLUSTER", *order.split())) != "OK":
                     raise SystemExit(f"{order}: {said}")
             owner.load("set", 2 * KEYS, 16)
             for pipeline, count in ((1, 60_000), (16, 400_000)):
@@ -74,15 +58,12 @@ def main() -> None:
                     (measure(nodes, owner, count, pipeline), measure(nodes, asked, count, pipeline))
                     for _ in range(options.rounds)
                 ]
-                ratios = sorted(forwarded / direct for direct, forwarded in pairs)
+                ratios = [forwarded / direct for direct, forwarded in pairs]
                 direct, forwarded = (statistics.median(side) for side in zip(*pairs, strict=True))
-                print(
-                    f"pipeline {pipeline}: {forwarded:.1f} us forwarded, {direct:.1f} us direct, "
-                    f"ratio {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
-                )
+                print(f"pipeline {pipeline}: {forwarded:.1f} us forwarded, {direct:.1f} us direct, ratio {spread(ratios, 2)}")
         finally:
             for node in nodes:
-                node.stop()
+                node.close()
 
 
 if __name__ == "__main__":

@@ -49,7 +49,8 @@ def benchmark(cpus: str, count: int, *words: str) -> Turn:
     if done.returncode != 0:
         raise SystemExit(f"{' '.join(command)}:\n{done.stdout}{done.stderr}")
     (found,) = csv.DictReader(done.stdout.splitlines())
-    return {"operations": count, "per_second": float(found["rps"]), "p99_ms": float(found["p99_latency_ms"])}
+    # It counts whole milliseconds, and calls a shorter run infinitely fast.
+    return {"operations": count, "per_second": min(float(found["rps"]), count * 1000), "p99_ms": float(found["p99_latency_ms"])}
 
 
 def certified(directory: str) -> list[str]:
