@@ -42,7 +42,7 @@ def cases(scale: float) -> dict[str, Case]:
         return of.fill("the fill", "SET", "VALUE", pipeline=4)
 
     hot, counters, cold, large = keys("s:", 1_000, 1, 20), keys("c:", 1_000_000, 1, 8), keys("s:", 400_000, 1, 500), keys("b:", 1_500, 1, 100_000)
-    queue, hashes, boards, timelines = keys("l:", 1, 1, 20), keys("h:", 1_000, 1_000, 20), keys("z:", 200, 2_000, 0), keys("z:", 20, 5_000, 0)
+    queue, hashes, boards, timelines = keys("l:", 1, 1, 20), keys("h:", 1_000, 1_000, 20), keys("z:", 50, 2_000, 0), keys("z:", 20, 5_000, 0)
     member, small = f"{SCORE} player:__element__", "--memory-budget 64MiB --direct-reads yes"
     fields = hashes.fill("the fill", "HSET", "field:__element__ VALUE")
     return {
@@ -56,12 +56,11 @@ def cases(scale: float) -> dict[str, Case]:
             restarts=True,
         ),
         "sorted-set-cache": Case(
-            load(boards, "ZRANK in 200 sets of 2,000 members", "ZRANK KEY player:__below_2000__", 30_000),
+            load(boards, "ZRANK in 50 sets of 2,000 members, pipeline 16", "ZRANK KEY player:__below_2000__", 100_000, 16),
             fills=[boards.fill("the fill", "ZADD", member)],
-            options=small,
             restarts=True,
         ),
-        "direct-reads": Case(load(cold, "GET from disk", "GET KEY", 30_000), fills=[strings(cold)], options=small),
+        "direct-reads": Case(load(cold, "GET from disk", "GET KEY", 30_000), "read_bytes", fills=[strings(cold)], options=small),
         "blob-family": Case(load(large, "SET of 100 kB", "SET KEY VALUE", 1_500), "written_bytes", options=small),
         # A node with a bound has no blobs, which would take these strings otherwise.
         "piece-family": Case(
