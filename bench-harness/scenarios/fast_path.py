@@ -41,7 +41,7 @@ def cases(scale: float) -> dict[str, Case]:
     def strings(of: Keys) -> Load:
         return of.fill("the fill", "SET", "VALUE", pipeline=4)
 
-    hot, counters, cold, large = keys("s:", 1_000, 1, 20), keys("c:", 1_000_000, 1, 8), keys("s:", 400_000, 1, 500), keys("b:", 1_500, 1, 100_000)
+    hot, members, cold, large = keys("s:", 1_000, 1, 20), keys("m:", 1_000_000, 1, 0), keys("s:", 400_000, 1, 500), keys("b:", 1_500, 1, 100_000)
     queue, hashes, boards, timelines = keys("l:", 1, 1, 20), keys("h:", 1_000, 1_000, 20), keys("z:", 50, 2_000, 0), keys("z:", 20, 5_000, 0)
     member, small = f"{SCORE} player:__element__", "--memory-budget 64MiB --direct-reads yes"
     fields = hashes.fill("the fill", "HSET", "field:__element__ VALUE")
@@ -49,7 +49,11 @@ def cases(scale: float) -> dict[str, Case]:
         "plain-commands": Case(load(hot, "GET of 1,000 keys, pipeline 64", "GET KEY", 2_000_000, 64), fills=[strings(hot)]),
         "write-batch": Case(load(queue, "LPUSH to one list, pipeline 16", "LPUSH KEY VALUE", 500_000, 16)),
         "list-ends": Case(load(queue, "LPUSH to one list, pipeline 64", "LPUSH KEY VALUE", 1_000_000, 64)),
-        "name-tables": Case(load(counters, "INCR of a million counters, pipeline 16", "INCR KEY", 500_000, 16), fills=[load(counters, "the fill", "INCR KEY", 2_000_000, 64)]),
+        "name-tables": Case(
+            load(members, "SADD to a set of a million members, pipeline 16", "SADD set KEY", 400_000, 16),
+            fills=[members.load("the fill", "SADD set KEY", "--keys", "scattered", "-n", str(members.count), "-P", "64")],
+            options="--memory-budget 1GiB",
+        ),
         "range-cache": Case(
             load(timelines, "ZREVRANGE of 10 in 5,000 members, pipeline 16", "ZREVRANGE KEY 0 9", 200_000, 16),
             fills=[timelines.fill("the fill", "ZADD", member)],
