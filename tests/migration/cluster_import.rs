@@ -9,7 +9,7 @@ use haypile_tests::redis_data::{run_all, same_values, values, words};
 use haypile_tests::{args, harness, redis_data};
 use serde_json::json;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -481,6 +481,70 @@ fn an_import_does_not_finish_if_a_source_was_copied_again_after_the_comparison()
     import.types("finish");
     import.says("an old server had to be copied again");
     assert!(!import.child.wait().expect("it is our child").success());
+}
+
+/// Copies bytes until either side closes. `look` sees them first, and may wait.
+fn pass(mut from: TcpStream, mut to: TcpStream, mut look: impl FnMut(&[u8])) {
+    let mut bytes = vec![0; 64 << 10];
+    while let Ok(length @ 1..) = from.read(&mut bytes) {
+        look(&bytes[..length]);
+        if to.write_all(&bytes[..length]).is_err() {
+            break;
+        }
+    }
+    // It may be closed already.
+    let _closed = to.shutdown(Shutdown::Both);
+}
+
+/// A way to `source` on which the first SCAN is preceded by an INCR of `n`. The replication stream stands still before that
+/// INCR, until `goes_on` is set.
+fn incremented_before_the_scan(source: SocketAddr, goes_on: Arc<AtomicBool>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let (address, is_done) = (listener.local_addr().expect("it is bound"), Arc::new(AtomicBool::new(false)));
+    let has = |bytes: &[u8], name: &str| String::from_utf8_lossy(bytes).contains(&format!("\n{name}\r"));
+    spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(source).expect("it listens");
+            let [to_client, to_server] = [&client, &server].map(|of| of.try_clone().expect("a descriptor"));
+            let (is_done, goes_on) = (is_done.clone(), goes_on.clone());
+            let increments = move |bytes: &[u8]| {
+                if has(bytes, "SCAN") && !is_done.swap(true, Ordering::Relaxed) {
+                    Client::connect(source).expect("it listens").ask("INCR n");
+                }
+            };
+            let waits = move |bytes: &[u8]| {
+                if has(bytes, "INCR") {
+                    eventually("the stream may go on", || goes_on.load(Ordering::Relaxed));
+                }
+            };
+            spawn(move || pass(client, to_server, increments));
+            spawn(move || pass(server, to_client, waits));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_write_during_the_comparison_does_not_hide_a_lost_one() {
+    if !installed("redis-server") {
+        return;
+    }
+    let (source, cluster, goes_on) =
+        (redis_without_pause(), Cluster::of(1), Arc::new(AtomicBool::new(false)));
+    source.client().ask("SET n 9");
+    let from = incremented_before_the_scan(source.address(), goes_on.clone());
+    let mut import = cluster.import(&["--from", &from.to_string()]);
+    import.says("Type finish");
+    // As if a failover had lost a DECR.
+    cluster.client().ask("SET n 10");
+    import.types("finish");
+    import.says("Stop the clients that write there, and type finish again");
+    goes_on.store(true, Ordering::Relaxed);
+    source.client().ask("SET later 1");
+    eventually("the stream has arrived", || cluster.client().ask("GET later") == Value::bulk("1"));
+    // The last comparison has a time limit, so nothing may be left for it.
+    eventually("both have the same", || cluster.client().ask("GET n") == source.client().ask("GET n"));
+    assert_eq!(source.client().ask("GET n"), Value::bulk("10"));
 }
 
 #[test]

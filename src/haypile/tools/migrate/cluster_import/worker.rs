@@ -21,7 +21,7 @@ use haypile_replication::from_redis::Resume;
 use haypile_replication::from_redis::commands::Command;
 use haypile_replication::from_redis::rdb::{Key, ValuePart};
 use haypile_replication::from_redis::stream::{Event, Failure};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 use std::thread::sleep;
@@ -38,6 +38,8 @@ const BUSY: Duration = Duration::from_millis(1);
 const LATE: Duration = Duration::from_secs(1);
 /// The most keys that `SourceState::covered` may have. With more, a new snapshot is better.
 const COVERED_MAX: usize = 2_000_000;
+/// With so many keys in `Worker::compared`, a comparison waits for the stream.
+const COMPARED_MAX: usize = 100_000;
 const REMARKS_MAX: usize = 20;
 const DIFFERING_MAX: usize = 5;
 
@@ -52,6 +54,9 @@ pub struct Worker<'s> {
     step_bytes: usize,
     /// Keys whose value in the cluster may differ from that at the source.
     doubtful: BTreeSet<DbKey>,
+    /// Keys that were compared with values from ahead of the stream, each with the offset of its value. A write up to
+    /// there may have hidden a lost one, as an INCR hides a lost DECR, so it makes the key doubtful.
+    compared: HashMap<DbKey, u64>,
     /// Where to resume the stream. All commands before it are applied, and none after it.
     resume: Option<Resume>,
     /// An offset of the source's stream and when it was read, to measure the lag.
@@ -78,6 +83,7 @@ impl<'s> Worker<'s> {
             steps: Vec::new(),
             step_bytes: 0,
             doubtful: BTreeSet::new(),
+            compared: HashMap::new(),
             resume: None,
             lag_probe: None,
             probed: Instant::now(),
@@ -170,6 +176,7 @@ impl<'s> Worker<'s> {
                 (self.resume, self.step_bytes) = (None, 0);
                 self.steps.clear();
                 self.doubtful.clear();
+                self.compared.clear();
                 let mut state = self.state();
                 (state.phase, state.keys) = (Phase::Copying, 0);
                 state.copies += 1;
@@ -229,7 +236,7 @@ impl<'s> Worker<'s> {
         for effect in effects {
             match effect {
                 Effect::Step(step) if state.covers(&step.name, command.done_at) => {}
-                Effect::Step(step) if state.is_clean() => {
+                Effect::Step(step) if state.is_clean() && !self.compared.contains_key(&step.name) => {
                     self.step_bytes += step.command.len();
                     self.steps.push(step);
                 }
@@ -385,6 +392,7 @@ impl<'s> Worker<'s> {
         if state.applied != position.offset {
             state.applied = position.offset;
             state.covered.retain(|_, offset| *offset > position.offset);
+            self.compared.retain(|_, offset| *offset > position.offset);
         }
     }
 
@@ -410,7 +418,7 @@ impl<'s> Worker<'s> {
     /// If a comparison is running, compares one page of keys and copies those again that differ.
     fn check_some(&mut self) -> Result<(), Ended> {
         let (db, cursor, is_last) = match &self.state().check {
-            Some(check) if !check.is_done => match check.left.last() {
+            Some(check) if !check.is_done && self.compared.len() < COMPARED_MAX => match check.left.last() {
                 Some(db) => (*db, check.cursor.clone(), check.is_last),
                 None => return Ok(()),
             },
@@ -484,7 +492,10 @@ impl<'s> Worker<'s> {
     /// Those of the keys whose values differ between source and cluster.
     fn differing(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let (theirs, _) = self.values(db, &keys)?;
+        let (theirs, offset) = self.values(db, &keys)?;
+        if offset > self.state().applied {
+            self.compared.extend(keys.iter().map(|key| (DbKey { db, key: key.to_vec() }, offset)));
+        }
         let mut commands = Vec::new();
         let count = request_values(&keys, true, &mut commands);
         let ours = read_values(self.router.ask_all(db, &commands, count)?);
