@@ -130,7 +130,10 @@ pub fn of_cluster(overview: &Overview, now_ms: u64) -> Health {
     let sentence = match (unserved, silent.len()) {
         (0, _) if problems.iter().any(|of| of.id.starts_with("damage")) => "Data is damaged.".to_owned(),
         (0, 0) if problems.is_empty() => format!("All {total} slots are served, and every node is there."),
-        (0, 0) => format!("All {total} slots are served."),
+        (0, 0) => match problems.iter().find(|problem| problem.state == State::Bad) {
+            Some(problem) => format!("All {total} slots are served. {}", problem.what),
+            None => format!("All {total} slots are served."),
+        },
         (0, missing) => {
             format!(
                 "All {total} slots are served. {missing} of {} is missing.",
@@ -436,6 +439,15 @@ mod tests {
         assert_eq!(health.problems[0].for_ms, Some(4_000));
         let health = of_cluster(&cluster([0, 4_000, 4_000], 3), NOW_MS);
         assert!(doing(&health).contains("Most copies of 3 slots are missing"), "{health:?}");
+    }
+
+    #[test]
+    fn the_sentence_says_why_a_cluster_that_serves_all_slots_is_bad() {
+        let mut overview = cluster([0; 3], 3);
+        overview.nodes[1].report.as_mut().unwrap().stalls = true;
+        let health = of_cluster(&overview, NOW_MS);
+        assert_eq!(health.state, State::Bad);
+        assert_eq!(health.sentence, "All 9 slots are served. Node h:1 keeps stalling.");
     }
 
     #[test]
