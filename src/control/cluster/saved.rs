@@ -91,7 +91,11 @@ pub(super) async fn keep_logs_for_standbys(
     let has_standbys = !reports.is_empty();
     keep_logs_from(cluster, reports.into_iter().map(|mut report| report.logs.remove(&cluster.id)));
     let had_standbys = std::mem::replace(&mut cluster.stored.borrow_mut().has_standbys, has_standbys);
-    if had_standbys == has_standbys { Ok(()) } else { cluster.persist().await }
+    if had_standbys == has_standbys {
+        return Ok(());
+    }
+    // After a failure, the next read of the registry must see a change again.
+    cluster.persist().await.inspect_err(|_| cluster.stored.borrow_mut().has_standbys = had_standbys)
 }
 
 /// `from` has the LSNs of each standby, by shard. A standby whose last cut lacked this node may need any of its records.

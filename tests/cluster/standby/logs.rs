@@ -106,3 +106,19 @@ fn an_old_source_keeps_its_log_until_it_has_saved_its_last_writes() {
     assert!(saved_lines(&old.nodes[0]).contains("only-old"));
     assert!(!old.must("status").contains("the standby at"));
 }
+
+#[test]
+fn a_source_notes_its_standby_as_soon_as_it_can_write_again() {
+    let (source, standby) = (source_with_backlog("1GiB"), one_node(1));
+    let file = source.nodes[0].data_dir().join("cluster.json");
+    let aside = file.with_extension("aside");
+    // A file cannot replace a directory.
+    fs::rename(&file, &aside).and_then(|()| fs::create_dir(&file)).unwrap();
+    follow(&standby, &source);
+    eventually("the write fails", || logs(&source).contains("writing cluster.json failed"));
+    fs::remove_dir(&file).and_then(|()| fs::rename(&aside, &file)).unwrap();
+    eventually("the file names the standby", || {
+        serde_json::from_slice::<serde_json::Value>(&fs::read(&file).unwrap()).unwrap()["has_standbys"]
+            == true
+    });
+}
