@@ -136,7 +136,7 @@ fn commands_cost_no_more_instructions_than_before() {
             line.strip_prefix(**name).and_then(|cost| cost.trim().parse().ok()).expect("a number");
         assert!(
             *cost as f64 <= known as f64 * most,
-            "{name} has cost {known} instructions. Changed functions have no branch counts until .ci/counts runs. Now:\n{now}"
+            "{name} has cost {known} instructions. The PGO profile lacks changed functions until .ci/counts runs. Now:\n{now}"
         );
     }
 }
