@@ -1,7 +1,7 @@
 //! ACL: users and what they may do. Users, rules and checks are defined in `haypile_commands::acl`.
 
 use super::words::{fields, too_many};
-use super::{Sub, help, run_subcommand, shared, spec};
+use super::{Sub, help, row, run_subcommand, shared, spec};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::audit::Subject;
@@ -26,43 +26,34 @@ const OTHERS: u32 = OWN | ADMIN;
 const PER_USER: &str = "O(N) where N is the number of users";
 const PER_RULE: &str = "O(N) where N is the number of rules";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "cat", -2, OWN, "6.0.0", "O(1)", "Lists the categories, or the commands of one"),
-            spec(Server, "deluser", -3, OTHERS, "6.0.0", "O(1)", "Deletes users, and ends their connections"),
-            spec(Server, "dryrun", -4, OTHERS, "7.0.0", "O(1)", "Answers whether a user may run a command"),
-            spec(Server, "genpass", -2, OWN, "6.0.0", "O(1)", "Returns a new random password"),
-            spec(Server, "getuser", 3, OTHERS, "6.0.0", PER_RULE, "Answers the rules of a user"),
-            spec(Server, "help", 2, LOADING | STALE, "6.0.0", "O(1)", "Prints this help"),
-            spec(
-                Server,
-                "list",
-                2,
-                OTHERS,
-                "6.0.0",
-                PER_USER,
-                "Answers the rules of all users as files have them",
-            ),
-            spec(Server, "load", 2, OTHERS, "6.0.0", PER_USER, "Replaces all users by those of `aclfile`"),
-            spec(
-                Server,
-                "log",
-                -2,
-                OTHERS,
-                "6.0.0",
-                "O(N) where N is the number of entries",
-                "Answers what users were refused, or forgets it",
-            ),
-            spec(Server, "save", 2, OTHERS, "6.0.0", PER_USER, "Writes all users to `aclfile`"),
-            spec(Server, "setuser", -3, OTHERS, "6.0.0", PER_RULE, "Makes a user, or changes its rules"),
-            spec(Server, "users", 2, OTHERS, "6.0.0", PER_USER, "Answers the names of all users"),
-            spec(Server, "whoami", 2, OWN, "6.0.0", "O(1)", "Answers the name of the connection's user"),
-        ],
-        ..spec(Server, "acl", -2, 0, "6.0.0", "Depends on subcommand.", "Commands about users")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "acl", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("6.0.0", "Depends on subcommand.", "Commands about users")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "cat", -2, OWN, "6.0.0", "O(1)", "Lists the categories, or the commands of one"),
+    spec(Server, "deluser", -3, OTHERS, "6.0.0", "O(1)", "Deletes users, and ends their connections"),
+    spec(Server, "dryrun", -4, OTHERS, "7.0.0", "O(1)", "Answers whether a user may run a command"),
+    spec(Server, "genpass", -2, OWN, "6.0.0", "O(1)", "Returns a new random password"),
+    spec(Server, "getuser", 3, OTHERS, "6.0.0", PER_RULE, "Answers the rules of a user"),
+    spec(Server, "help", 2, LOADING | STALE, "6.0.0", "O(1)", "Prints this help"),
+    spec(Server, "list", 2, OTHERS, "6.0.0", PER_USER, "Answers the rules of all users as files have them"),
+    spec(Server, "load", 2, OTHERS, "6.0.0", PER_USER, "Replaces all users by those of `aclfile`"),
+    spec(
+        Server,
+        "log",
+        -2,
+        OTHERS,
+        "6.0.0",
+        "O(N) where N is the number of entries",
+        "Answers what users were refused, or forgets it",
+    ),
+    spec(Server, "save", 2, OTHERS, "6.0.0", PER_USER, "Writes all users to `aclfile`"),
+    spec(Server, "setuser", -3, OTHERS, "6.0.0", PER_RULE, "Makes a user, or changes its rules"),
+    spec(Server, "users", 2, OTHERS, "6.0.0", PER_USER, "Answers the names of all users"),
+    spec(Server, "whoami", 2, OWN, "6.0.0", "O(1)", "Answers the name of the connection's user"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("cat", cat),

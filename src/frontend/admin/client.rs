@@ -4,7 +4,7 @@
 
 use super::replication::replication_request;
 use super::words::too_many;
-use super::{Sub, help, run_subcommand, spec, tell_all};
+use super::{Sub, help, row, run_subcommand, spec, tell_all};
 use super::{client_filter, tracking};
 pub use crate::request::client_line::{Extras, client_line, filter_matches};
 use crate::request::session::ReplyMode;
@@ -27,32 +27,31 @@ const OWN: u32 = NOSCRIPT | LOADING | STALE;
 const OTHERS: u32 = OWN | ADMIN;
 const PER_CLIENT: &str = "O(N) where N is the number of connections";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Connection, "id", 2, OWN, "5.0.0", "O(1)", "Answers the connection's number"),
-            spec(Connection, "getname", 2, OWN, "2.6.9", "O(1)", "Answers the connection's name"),
-            spec(Connection, "setname", 3, OWN, "2.6.9", "O(1)", "Names the connection"),
-            spec(Connection, "setinfo", 4, OWN, "7.2.0", "O(1)", "Tells which client library this is"),
-            spec(Connection, "list", -2, OTHERS, "2.4.0", PER_CLIENT, "Lists the connections of all cores"),
-            spec(Connection, "info", 2, OWN, "6.2.0", "O(1)", "Answers this connection's line of the list"),
-            spec(Connection, "kill", -3, OTHERS, "2.4.0", PER_CLIENT, "Ends connections"),
-            spec(Connection, "reply", 3, OWN, "3.2.0", "O(1)", "Says whether replies are sent"),
-            spec(Connection, "pause", -3, OTHERS, "2.9.50", "O(1)", "Holds back commands for a time"),
-            spec(Connection, "unpause", 2, OTHERS, "6.2.0", PER_CLIENT, "Ends a pause"),
-            spec(Connection, "unblock", -3, OTHERS, "5.0.0", PER_CLIENT, "Ends the waiting of a connection"),
-            spec(Connection, "no-evict", 3, OTHERS, "7.0.0", "O(1)", "Protects the connection from eviction"),
-            spec(Connection, "no-touch", 3, OWN, "7.2.0", "O(1)", "Reads without changing idle times"),
-            tracking::TRACKING,
-            tracking::CACHING,
-            tracking::GETREDIR,
-            tracking::TRACKINGINFO,
-            spec(Connection, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
-        ],
-        ..spec(Connection, "client", -2, 0, "2.4.0", "Depends on subcommand.", "Commands about connections")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Connection, "client", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("2.4.0", "Depends on subcommand.", "Commands about connections")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Connection, "id", 2, OWN, "5.0.0", "O(1)", "Answers the connection's number"),
+    spec(Connection, "getname", 2, OWN, "2.6.9", "O(1)", "Answers the connection's name"),
+    spec(Connection, "setname", 3, OWN, "2.6.9", "O(1)", "Names the connection"),
+    spec(Connection, "setinfo", 4, OWN, "7.2.0", "O(1)", "Tells which client library this is"),
+    spec(Connection, "list", -2, OTHERS, "2.4.0", PER_CLIENT, "Lists the connections of all cores"),
+    spec(Connection, "info", 2, OWN, "6.2.0", "O(1)", "Answers this connection's line of the list"),
+    spec(Connection, "kill", -3, OTHERS, "2.4.0", PER_CLIENT, "Ends connections"),
+    spec(Connection, "reply", 3, OWN, "3.2.0", "O(1)", "Says whether replies are sent"),
+    spec(Connection, "pause", -3, OTHERS, "2.9.50", "O(1)", "Holds back commands for a time"),
+    spec(Connection, "unpause", 2, OTHERS, "6.2.0", PER_CLIENT, "Ends a pause"),
+    spec(Connection, "unblock", -3, OTHERS, "5.0.0", PER_CLIENT, "Ends the waiting of a connection"),
+    spec(Connection, "no-evict", 3, OTHERS, "7.0.0", "O(1)", "Protects the connection from eviction"),
+    spec(Connection, "no-touch", 3, OWN, "7.2.0", "O(1)", "Reads without changing idle times"),
+    tracking::TRACKING,
+    tracking::CACHING,
+    tracking::GETREDIR,
+    tracking::TRACKINGINFO,
+    spec(Connection, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("id", id),

@@ -8,7 +8,7 @@ mod members;
 mod view;
 
 use super::words::fields;
-use super::{Sub, help, is_cluster, run_subcommand, spec};
+use super::{Sub, help, is_cluster, row, run_subcommand, spec};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
@@ -27,83 +27,63 @@ use members::{Member, Run, Served, Topology};
 const PER_NODE: &str = "O(N) where N is the number of cores";
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: Spec {
-            subcommands: &[
-                spec(Cluster, "slots", 2, STALE, "3.0.0", PER_NODE, "Answers which core owns which slots"),
-                spec(Cluster, "shards", 2, STALE, "7.0.0", PER_NODE, "Answers the cores and their slots"),
-                spec(Cluster, "nodes", 2, STALE, "3.0.0", PER_NODE, "Answers the cores, a line for each"),
-                spec(Cluster, "info", 2, STALE, "3.0.0", "O(1)", "Answers the state of the cluster"),
-                spec(
-                    Cluster,
-                    "keyslot",
-                    3,
-                    STALE,
-                    "3.0.0",
-                    "O(N) where N is the key's length",
-                    "Answers a key's slot",
-                ),
-                spec(
-                    Cluster,
-                    "countkeysinslot",
-                    3,
-                    STALE,
-                    "3.0.0",
-                    "O(N) where N is the number of keys in the slot",
-                    "Counts the keys of a slot",
-                ),
-                spec(
-                    Cluster,
-                    "getkeysinslot",
-                    4,
-                    STALE,
-                    "3.0.0",
-                    "O(N) where N is the number of keys asked for",
-                    "Answers some keys of a slot",
-                ),
-                spec(Cluster, "myid", 2, STALE, "3.0.0", "O(1)", "Answers the id of the connection's core"),
-                spec(Cluster, "myshardid", 2, STALE, "7.2.0", PER_NODE, "Answers the id of its shard"),
-                spec(Cluster, "replicas", 3, ADMIN | STALE, "5.0.0", PER_NODE, "Answers a master's replicas"),
-                spec(Cluster, "slaves", 3, ADMIN | STALE, "3.0.0", PER_NODE, "The same as CLUSTER REPLICAS"),
-                spec(Cluster, "links", 2, STALE, "7.0.0", "O(1)", "Answers the links to other nodes: none"),
-                spec(Cluster, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
-            ],
-            ..spec(Cluster, "cluster", -2, 0, "3.0.0", "Depends on subcommand.", "Commands about the cluster")
-        },
-        run: cluster,
-    },
-    FrontCommand {
-        spec: spec(
-            Cluster,
-            "readonly",
-            1,
-            LOADING | STALE | FAST,
-            "3.0.0",
-            "O(1)",
-            "Allows reads from replicas",
-        ),
-        run: |ctx, _| set_readonly(ctx, true),
-    },
-    FrontCommand {
-        spec: spec(Cluster, "readwrite", 1, LOADING | STALE | FAST, "3.0.0", "O(1)", "Ends READONLY"),
-        run: |ctx, _| set_readonly(ctx, false),
-    },
-    FrontCommand {
-        spec: spec(Cluster, "asking", 1, FAST, "3.0.0", "O(1)", "Announces a command for a slot that moves"),
-        run: asking,
-    },
-    FrontCommand {
-        spec: spec(
-            Cluster,
-            "haypile-forwarded",
-            -1,
-            ADMIN | FAST | LOADING | STALE,
-            "0.2.0",
-            "O(1)",
-            "Says that the connection brings commands of another node's clients; sent by nodes only",
-        ),
-        run: forwarded,
-    },
+    row(Cluster, "cluster", -2, 0, cluster).with_subcommands(SUBCOMMANDS).docs(
+        "3.0.0",
+        "Depends on subcommand.",
+        "Commands about the cluster",
+    ),
+    row(Cluster, "readonly", 1, LOADING | STALE | FAST, |ctx, _| set_readonly(ctx, true)).docs(
+        "3.0.0",
+        "O(1)",
+        "Allows reads from replicas",
+    ),
+    row(Cluster, "readwrite", 1, LOADING | STALE | FAST, |ctx, _| set_readonly(ctx, false)).docs(
+        "3.0.0",
+        "O(1)",
+        "Ends READONLY",
+    ),
+    row(Cluster, "asking", 1, FAST, asking).docs(
+        "3.0.0",
+        "O(1)",
+        "Announces a command for a slot that moves",
+    ),
+    row(Cluster, "haypile-forwarded", -1, ADMIN | FAST | LOADING | STALE, forwarded).docs(
+        "0.2.0",
+        "O(1)",
+        "Says that the connection brings commands of another node's clients; sent by nodes only",
+    ),
+];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Cluster, "slots", 2, STALE, "3.0.0", PER_NODE, "Answers which core owns which slots"),
+    spec(Cluster, "shards", 2, STALE, "7.0.0", PER_NODE, "Answers the cores and their slots"),
+    spec(Cluster, "nodes", 2, STALE, "3.0.0", PER_NODE, "Answers the cores, a line for each"),
+    spec(Cluster, "info", 2, STALE, "3.0.0", "O(1)", "Answers the state of the cluster"),
+    spec(Cluster, "keyslot", 3, STALE, "3.0.0", "O(N) where N is the key's length", "Answers a key's slot"),
+    spec(
+        Cluster,
+        "countkeysinslot",
+        3,
+        STALE,
+        "3.0.0",
+        "O(N) where N is the number of keys in the slot",
+        "Counts the keys of a slot",
+    ),
+    spec(
+        Cluster,
+        "getkeysinslot",
+        4,
+        STALE,
+        "3.0.0",
+        "O(N) where N is the number of keys asked for",
+        "Answers some keys of a slot",
+    ),
+    spec(Cluster, "myid", 2, STALE, "3.0.0", "O(1)", "Answers the id of the connection's core"),
+    spec(Cluster, "myshardid", 2, STALE, "7.2.0", PER_NODE, "Answers the id of its shard"),
+    spec(Cluster, "replicas", 3, ADMIN | STALE, "5.0.0", PER_NODE, "Answers a master's replicas"),
+    spec(Cluster, "slaves", 3, ADMIN | STALE, "3.0.0", PER_NODE, "The same as CLUSTER REPLICAS"),
+    spec(Cluster, "links", 2, STALE, "7.0.0", "O(1)", "Answers the links to other nodes: none"),
+    spec(Cluster, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
 ];
 
 pub(super) const SUBS: &[Sub] = &[

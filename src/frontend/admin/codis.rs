@@ -4,7 +4,6 @@
 
 use super::connection::{database, log_in};
 use super::replication::replication_request;
-use super::spec;
 use super::words::{integer, tcp_port};
 use crate::request::{Answer, Ctx, FrontCommand, FrontHandler, acl_log, cores};
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use haypile_base::slot::{Slot, SlotHash, TableId};
 use haypile_base::util::quoted;
 use haypile_commands::acl::users;
 use haypile_commands::command::Group::Cluster;
+use haypile_commands::command::Keys;
 use haypile_commands::command::codis::acknowledgement;
 use haypile_commands::command::flag::{
     ADMIN, ANY_KEY, DANGEROUS, DENYOOM, FAST, LOADING, LOOKS_ONLY, NO_AUTH, NO_MULTI, NOSCRIPT, PAUSABLE,
@@ -37,180 +37,137 @@ const OTHER_SLOTS: ClientError =
     ClientError::fixed("ERR Codis has 1024 slots: the node needs default-slot-num 1024 for this");
 
 const MOVES: u32 = WRITE | PAUSABLE | NO_MULTI | ANY_KEY | DANGEROUS;
+const SINCE: &str = "0.2.0";
 const BY_KEY: &str = "O(N) where N is the number of elements that are moved";
 
-const fn row(
-    name: &'static str,
-    arity: i32,
-    flags: u32,
-    complexity: &'static str,
-    summary: &'static str,
-    run: FrontHandler,
-) -> FrontCommand {
-    FrontCommand { spec: spec(Cluster, name, arity, NOSCRIPT | flags, "0.2.0", complexity, summary), run }
+const fn row(name: &'static str, arity: i32, flags: u32, run: FrontHandler) -> FrontCommand {
+    super::row(Cluster, name, arity, NOSCRIPT | flags, run)
 }
 
 pub const COMMANDS: &[FrontCommand] = &[
-    row(
-        "slotshashkey",
-        -1,
-        READONLY | FAST,
+    row("slotshashkey", -1, READONLY | FAST, hashkey).docs(
+        SINCE,
         "O(N), N: the number of keys",
         "Returns the slots of keys",
-        hashkey,
     ),
-    row(
-        "slotsinfo",
-        -1,
-        READONLY,
+    row("slotsinfo", -1, READONLY, info).docs(
+        SINCE,
         "O(N), N: the number of slots",
         "Returns the slots that have keys, with their number",
-        info,
     ),
-    row("slotsscan", -3, READONLY, "O(1) for every call", "Iterates over the keys of a slot", scan),
-    row("slotsdel", -2, MOVES, "O(N), N: the number of keys", "Deletes the keys of slots", |ctx, args| {
-        del(ctx, args, false)
-    }),
-    row(
-        "slotscheck",
-        1,
-        READONLY,
+    row("slotsscan", -3, READONLY, scan).docs(
+        SINCE,
+        "O(1) for every call",
+        "Iterates over the keys of a slot",
+    ),
+    row("slotsdel", -2, MOVES, |ctx, args| del(ctx, args, false)).docs(
+        SINCE,
+        "O(N), N: the number of keys",
+        "Deletes the keys of slots",
+    ),
+    row("slotscheck", 1, READONLY, check).docs(
+        SINCE,
         "O(1)",
         "Answers OK: a slot's keys are stored together, without an index that could differ",
-        check,
     ),
-    row("slotsreload", 1, READONLY, "O(1)", "Answers that slots need no index, so none is built", reload),
-    row("slotsreloadoff", 1, READONLY, "O(1)", "Answers OK: see SLOTSRELOAD", check),
-    row(
-        "slotscleanup",
-        -2,
-        MOVES,
+    row("slotsreload", 1, READONLY, reload).docs(
+        SINCE,
+        "O(1)",
+        "Answers that slots need no index, so none is built",
+    ),
+    row("slotsreloadoff", 1, READONLY, check).docs(SINCE, "O(1)", "Answers OK: see SLOTSRELOAD"),
+    row("slotscleanup", -2, MOVES, |ctx, args| del(ctx, args, true)).docs(
+        SINCE,
         "O(N), N: the number of keys",
         "As SLOTSDEL, with Pika's reply",
-        |ctx, args| del(ctx, args, true),
     ),
-    row(
-        "slotscleanupoff",
-        1,
-        READONLY,
+    row("slotscleanupoff", 1, READONLY, check).docs(
+        SINCE,
         "O(1)",
         "Answers OK: SLOTSCLEANUP leaves nothing to do in the background",
-        check,
     ),
-    row("slotsmgrtone", 5, MOVES, BY_KEY, "Moves a key to another node", |ctx, args| one(ctx, args, false)),
-    row(
-        "slotsmgrttagone",
-        5,
-        MOVES,
+    row("slotsmgrtone", 5, MOVES, |ctx, args| one(ctx, args, false)).docs(
+        SINCE,
+        BY_KEY,
+        "Moves a key to another node",
+    ),
+    row("slotsmgrttagone", 5, MOVES, |ctx, args| one(ctx, args, true)).docs(
+        SINCE,
         BY_KEY,
         "Moves a key to another node, with all keys of its tag",
-        |ctx, args| one(ctx, args, true),
     ),
-    row("slotsmgrtslot", 5, MOVES, BY_KEY, "Moves a key of a slot to another node", |ctx, args| {
-        of_slot(ctx, args, false)
-    }),
-    row(
-        "slotsmgrttagslot",
-        5,
-        MOVES,
+    row("slotsmgrtslot", 5, MOVES, |ctx, args| of_slot(ctx, args, false)).docs(
+        SINCE,
+        BY_KEY,
+        "Moves a key of a slot to another node",
+    ),
+    row("slotsmgrttagslot", 5, MOVES, |ctx, args| of_slot(ctx, args, true)).docs(
+        SINCE,
         BY_KEY,
         "Moves a key of a slot to another node, with all keys of its tag",
-        |ctx, args| of_slot(ctx, args, true),
     ),
-    row(
-        "slotsmgrtone-async",
-        -7,
-        MOVES,
+    row("slotsmgrtone-async", -7, MOVES, |ctx, args| in_parts(ctx, args, false, true)).docs(
+        SINCE,
         BY_KEY,
         "Moves keys to another node in several messages",
-        |ctx, args| in_parts(ctx, args, false, true),
     ),
-    row(
-        "slotsmgrttagone-async",
-        -7,
-        MOVES,
+    row("slotsmgrttagone-async", -7, MOVES, |ctx, args| in_parts(ctx, args, true, true)).docs(
+        SINCE,
         BY_KEY,
         "As SLOTSMGRTONE-ASYNC, with all keys of the same tags",
-        |ctx, args| in_parts(ctx, args, true, true),
     ),
-    row("slotsmgrtslot-async", 8, MOVES, BY_KEY, "Moves some keys of a slot to another node", |ctx, args| {
-        in_parts(ctx, args, false, false)
-    }),
-    row(
-        "slotsmgrttagslot-async",
-        8,
-        MOVES,
+    row("slotsmgrtslot-async", 8, MOVES, |ctx, args| in_parts(ctx, args, false, false)).docs(
+        SINCE,
+        BY_KEY,
+        "Moves some keys of a slot to another node",
+    ),
+    row("slotsmgrttagslot-async", 8, MOVES, |ctx, args| in_parts(ctx, args, true, false)).docs(
+        SINCE,
         BY_KEY,
         "As SLOTSMGRTSLOT-ASYNC, with all keys of the same tags",
-        |ctx, args| in_parts(ctx, args, true, false),
     ),
-    row(
-        "slotsmgrtone-async-dump",
-        -4,
-        READONLY | ANY_KEY,
+    row("slotsmgrtone-async-dump", -4, READONLY | ANY_KEY, |ctx, args| dump(ctx, args, false)).docs(
+        SINCE,
         BY_KEY,
         "Shows the messages that SLOTSMGRTONE-ASYNC would send",
-        |ctx, args| dump(ctx, args, false),
     ),
-    row(
-        "slotsmgrttagone-async-dump",
-        -4,
-        READONLY | ANY_KEY,
+    row("slotsmgrttagone-async-dump", -4, READONLY | ANY_KEY, |ctx, args| dump(ctx, args, true)).docs(
+        SINCE,
         BY_KEY,
         "Shows the messages that SLOTSMGRTTAGONE-ASYNC would send",
-        |ctx, args| dump(ctx, args, true),
     ),
-    row(
-        "slotsmgrt-async-fence",
-        1,
-        READONLY,
+    row("slotsmgrt-async-fence", 1, READONLY, |ctx, _| request(ctx, CodisRequest::Fence)).docs(
+        SINCE,
         "O(1)",
         "Waits until no keys are being moved from this database",
-        |ctx, _| request(ctx, CodisRequest::Fence),
     ),
-    row("slotsmgrt-async-cancel", 1, FAST, "O(1)", "Ends the move of keys from this database", |ctx, _| {
-        request(ctx, CodisRequest::Cancel)
-    }),
-    row(
-        "slotsmgrt-async-status",
-        1,
-        FAST,
+    row("slotsmgrt-async-cancel", 1, FAST, |ctx, _| request(ctx, CodisRequest::Cancel)).docs(
+        SINCE,
+        "O(1)",
+        "Ends the move of keys from this database",
+    ),
+    row("slotsmgrt-async-status", 1, FAST, |ctx, _| request(ctx, CodisRequest::Status)).docs(
+        SINCE,
         "O(1)",
         "Shows how keys are being moved from this database",
-        |ctx, _| request(ctx, CodisRequest::Status),
     ),
-    row(
-        "slotsmgrt-exec-wrapper",
-        -3,
-        WRITE | DENYOOM | LOOKS_ONLY | NO_MULTI,
-        "Depends on the command",
-        "Runs a command if its key has not moved to another node",
-        |_, _| Ok(Answer::Wrapped),
-    )
-    .with_key(),
-    row(
-        "slotsrestore-async-auth",
-        2,
-        LOADING | STALE | FAST | NO_AUTH,
+    row("slotsmgrt-exec-wrapper", -3, WRITE | DENYOOM | LOOKS_ONLY | NO_MULTI, |_, _| Ok(Answer::Wrapped))
+        .with_keys(Keys::Span { first: 1, last: 1, step: 1 })
+        .docs(SINCE, "Depends on the command", "Runs a command if its key has not moved to another node"),
+    row("slotsrestore-async-auth", 2, LOADING | STALE | FAST | NO_AUTH, auth).docs(
+        SINCE,
         "O(1)",
         "As AUTH, for nodes that move keys here",
-        auth,
     ),
-    row(
-        "slotsrestore-async-select",
-        2,
-        LOADING | FAST | DANGEROUS,
+    row("slotsrestore-async-select", 2, LOADING | FAST | DANGEROUS, select).docs(
+        SINCE,
         "O(1)",
         "As SELECT, for nodes that move keys here",
-        select,
     ),
-    row(
-        "slotsrestore-async-ack",
-        3,
-        ADMIN,
+    row("slotsrestore-async-ack", 3, ADMIN, ack).docs(
+        SINCE,
         "O(1)",
         "Refused: this node reads acknowledgements where it has sent something",
-        ack,
     ),
 ];
 

@@ -1,7 +1,7 @@
 //! COMMAND: the table of commands in Redis's reply formats.
 
 use super::words::fields;
-use super::{Sub, docs, help, run_subcommand, spec, tips};
+use super::{Sub, docs, help, row, run_subcommand, spec, tips};
 use crate::admin::command_table::specs;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
@@ -20,21 +20,19 @@ const ANY_TIME: u32 = LOADING | STALE;
 const PER_COMMAND: &str = "O(N) where N is the number of commands";
 const PER_ARGUMENT: &str = "O(N) where N is the number of arguments";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            own("count", 2, "2.8.13", "O(1)", "Counts the commands"),
-            own("list", -2, "7.0.0", PER_COMMAND, "Lists the commands' names"),
-            own("info", -2, "2.8.13", PER_COMMAND, "Answers facts about commands, all if none is named"),
-            own("docs", -2, "7.0.0", PER_COMMAND, "Answers what commands are for, all if none is named"),
-            own("getkeys", -4, "2.8.13", PER_ARGUMENT, "Finds the keys in a command"),
-            own("getkeysandflags", -4, "7.0.0", PER_ARGUMENT, "Finds the keys in a command, and their use"),
-            own("help", 2, "5.0.0", "O(1)", "Prints this help"),
-        ],
-        ..own("command", -1, "2.8.13", PER_COMMAND, "Answers facts about all commands")
-    },
-    run: command,
-}];
+pub const COMMANDS: &[FrontCommand] = &[row(Group::Server, "command", -1, ANY_TIME, command)
+    .with_subcommands(SUBCOMMANDS)
+    .docs("2.8.13", PER_COMMAND, "Answers facts about all commands")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    own("count", 2, "2.8.13", "O(1)", "Counts the commands"),
+    own("list", -2, "7.0.0", PER_COMMAND, "Lists the commands' names"),
+    own("info", -2, "2.8.13", PER_COMMAND, "Answers facts about commands, all if none is named"),
+    own("docs", -2, "7.0.0", PER_COMMAND, "Answers what commands are for, all if none is named"),
+    own("getkeys", -4, "2.8.13", PER_ARGUMENT, "Finds the keys in a command"),
+    own("getkeysandflags", -4, "7.0.0", PER_ARGUMENT, "Finds the keys in a command, and their use"),
+    own("help", 2, "5.0.0", "O(1)", "Prints this help"),
+];
 
 const fn own(
     name: &'static str,

@@ -1,7 +1,7 @@
 //! Valkey's COMMANDLOG: the slow log, and the logs of large requests and replies.
 
 use super::slowlog::{entry_count, entry_reply, len, newest};
-use super::{Sub, help, run_subcommand, spec, tell_all};
+use super::{Sub, help, row, run_subcommand, spec, tell_all};
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::slow::CommandLog;
@@ -14,18 +14,17 @@ use haypile_engine::scheduler::messages::CoreRequest;
 const FLAGS: u32 = ADMIN | LOADING | STALE;
 const PER_ENTRY: &str = "O(N) where N is the number of entries";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "get", 4, FLAGS, "8.1.0", PER_ENTRY, "Answers the newest entries of a log"),
-            spec(Server, "len", 3, FLAGS, "8.1.0", PER_ENTRY, "Answers how many entries a log has"),
-            spec(Server, "reset", 3, FLAGS, "8.1.0", PER_ENTRY, "Empties a log"),
-            spec(Server, "help", 2, LOADING | STALE, "8.1.0", "O(1)", "Prints this help"),
-        ],
-        ..spec(Server, "commandlog", -2, 0, "8.1.0", "Depends on subcommand.", "Slow and large commands")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "commandlog", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("8.1.0", "Depends on subcommand.", "Slow and large commands")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "get", 4, FLAGS, "8.1.0", PER_ENTRY, "Answers the newest entries of a log"),
+    spec(Server, "len", 3, FLAGS, "8.1.0", PER_ENTRY, "Answers how many entries a log has"),
+    spec(Server, "reset", 3, FLAGS, "8.1.0", PER_ENTRY, "Empties a log"),
+    spec(Server, "help", 2, LOADING | STALE, "8.1.0", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("get", get),

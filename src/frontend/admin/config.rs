@@ -1,6 +1,6 @@
 //! CONFIG: reads and changes the configuration. The parameters are defined in `haypile_base::config`.
 
-use super::{Sub, help, run_subcommand, shared, spec, tell_all};
+use super::{Sub, help, row, run_subcommand, shared, spec, tell_all};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, redact};
 use bytes::Bytes;
@@ -22,27 +22,18 @@ use std::sync::Arc;
 const OPERATOR: u32 = ADMIN | NOSCRIPT | LOADING | STALE;
 const PER_PARAMETER: &str = "O(N) where N is the number of parameters given";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(
-                Server,
-                "get",
-                -3,
-                OPERATOR,
-                "2.0.0",
-                PER_PARAMETER,
-                "Answers parameters that match patterns",
-            ),
-            spec(Server, "set", -4, OPERATOR, "2.0.0", PER_PARAMETER, "Changes parameters, all or none"),
-            spec(Server, "rewrite", 2, OPERATOR, "2.8.0", "O(1)", "Writes what was changed into the file"),
-            spec(Server, "resetstat", 2, OPERATOR, "2.0.0", "O(1)", "Resets INFO's counters"),
-            spec(Server, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
-        ],
-        ..spec(Server, "config", -2, 0, "2.0.0", "Depends on subcommand.", "Commands about the configuration")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "config", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("2.0.0", "Depends on subcommand.", "Commands about the configuration")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "get", -3, OPERATOR, "2.0.0", PER_PARAMETER, "Answers parameters that match patterns"),
+    spec(Server, "set", -4, OPERATOR, "2.0.0", PER_PARAMETER, "Changes parameters, all or none"),
+    spec(Server, "rewrite", 2, OPERATOR, "2.8.0", "O(1)", "Writes what was changed into the file"),
+    spec(Server, "resetstat", 2, OPERATOR, "2.0.0", "O(1)", "Resets INFO's counters"),
+    spec(Server, "help", 2, LOADING | STALE, "5.0.0", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] =
     &[("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", help)];

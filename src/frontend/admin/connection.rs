@@ -3,7 +3,7 @@
 
 use super::transactions::forget_watched;
 use super::words::fields;
-use super::{REDIS_VERSION, client, is_cluster, spec};
+use super::{REDIS_VERSION, client, is_cluster, row};
 use crate::request::{Answer, Ctx, FrontCommand, acl_log};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -24,74 +24,37 @@ use haypile_commands::pubsub::subscriptions::Counts;
 const OPEN: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Connection,
-            "ping",
-            -1,
-            FAST | WHILE_SUBSCRIBED,
-            "1.0.0",
-            "O(1)",
-            "Answers PONG, or the message given",
-        ),
-        run: ping,
-    },
-    FrontCommand {
-        spec: spec(
-            Connection,
-            "echo",
-            2,
-            LOADING | STALE | FAST,
-            "1.0.0",
-            "O(1)",
-            "Answers the message given",
-        ),
-        run: echo,
-    },
-    FrontCommand {
-        spec: spec(
-            Connection,
-            "quit",
-            -1,
-            OPEN | RUNS_IN_MULTI | WHILE_SUBSCRIBED,
-            "1.0.0",
-            "O(1)",
-            "Closes the connection",
-        ),
-        run: quit,
-    },
-    FrontCommand {
-        spec: spec(
-            Connection,
-            "reset",
-            1,
-            OPEN | RUNS_IN_MULTI | WHILE_SUBSCRIBED,
-            "6.2.0",
-            "O(1)",
-            "Resets the connection",
-        ),
-        run: reset,
-    },
-    FrontCommand {
-        spec: spec(Connection, "select", 2, LOADING | STALE | FAST, "1.0.0", "O(1)", "Chooses the database"),
-        run: select,
-    },
-    FrontCommand {
-        spec: spec(Connection, "auth", -2, OPEN, "1.0.0", "O(1)", "Gives the password"),
-        run: auth,
-    },
-    FrontCommand {
-        spec: spec(
-            Connection,
-            "hello",
-            -1,
-            OPEN,
-            "6.0.0",
-            "O(1)",
-            "Chooses the protocol, and tells about the server",
-        ),
-        run: hello,
-    },
+    row(Connection, "ping", -1, FAST | WHILE_SUBSCRIBED, ping).docs(
+        "1.0.0",
+        "O(1)",
+        "Answers PONG, or the message given",
+    ),
+    row(Connection, "echo", 2, LOADING | STALE | FAST, echo).docs(
+        "1.0.0",
+        "O(1)",
+        "Answers the message given",
+    ),
+    row(Connection, "quit", -1, OPEN | RUNS_IN_MULTI | WHILE_SUBSCRIBED, quit).docs(
+        "1.0.0",
+        "O(1)",
+        "Closes the connection",
+    ),
+    row(Connection, "reset", 1, OPEN | RUNS_IN_MULTI | WHILE_SUBSCRIBED, reset).docs(
+        "6.2.0",
+        "O(1)",
+        "Resets the connection",
+    ),
+    row(Connection, "select", 2, LOADING | STALE | FAST, select).docs(
+        "1.0.0",
+        "O(1)",
+        "Chooses the database",
+    ),
+    row(Connection, "auth", -2, OPEN, auth).docs("1.0.0", "O(1)", "Gives the password"),
+    row(Connection, "hello", -1, OPEN, hello).docs(
+        "6.0.0",
+        "O(1)",
+        "Chooses the protocol, and tells about the server",
+    ),
 ];
 
 const WRONG_PASS: ClientError =

@@ -1,7 +1,7 @@
 //! DEBUG: the few subcommands that test suites use and that are harmless. All others are refused.
 
 use super::words::integer;
-use super::{Sub, help, run_subcommand, spec, tell_all};
+use super::{Sub, help, row, run_subcommand, spec, tell_all};
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::limits;
@@ -14,42 +14,33 @@ use haypile_engine::scheduler::messages::CoreRequest;
 
 const FLAGS: u32 = ADMIN | LOADING | STALE | NOSCRIPT;
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "jmap", 2, FLAGS, "1.0.0", "O(1)", "Refused: there is no Java here"),
-            spec(
-                Server,
-                "set-active-expire",
-                3,
-                FLAGS,
-                "1.0.0",
-                "O(cores)",
-                "Sets whether expired keys are deleted before a client accesses them",
-            ),
-            spec(
-                Server,
-                "sleep",
-                3,
-                FLAGS,
-                "1.0.0",
-                "O(1)",
-                "Answers after so many seconds; others are served meanwhile",
-            ),
-            spec(Server, "help", 2, LOADING | STALE, "1.0.0", "O(1)", "Prints this help"),
-        ],
-        ..spec(
-            Server,
-            "debug",
-            -2,
-            FLAGS,
-            "1.0.0",
-            "Depends on subcommand.",
-            "Subcommands that test suites use",
-        )
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "debug", -2, FLAGS, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("1.0.0", "Depends on subcommand.", "Subcommands that test suites use")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "jmap", 2, FLAGS, "1.0.0", "O(1)", "Refused: there is no Java here"),
+    spec(
+        Server,
+        "set-active-expire",
+        3,
+        FLAGS,
+        "1.0.0",
+        "O(cores)",
+        "Sets whether expired keys are deleted before a client accesses them",
+    ),
+    spec(
+        Server,
+        "sleep",
+        3,
+        FLAGS,
+        "1.0.0",
+        "O(1)",
+        "Answers after so many seconds; others are served meanwhile",
+    ),
+    spec(Server, "help", 2, LOADING | STALE, "1.0.0", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("jmap", |_, _| {

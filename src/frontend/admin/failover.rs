@@ -1,7 +1,7 @@
 //! FAILOVER, and the command that nodes send each other for it. Carried out by the replication thread.
 
 use super::replication::replication_request;
-use super::spec;
+use super::row;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -14,30 +14,16 @@ use haypile_engine::scheduler::messages::{FailoverPlan, ReplicationRequest};
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Server,
-            "failover",
-            -1,
-            ADMIN | NOSCRIPT | STALE,
-            "6.2.0",
-            "O(1)",
-            "Hands this node's role to a replica that has caught up, and becomes its replica",
-        ),
-        run: failover,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-takeover",
-            3,
-            CHANGE,
-            "0.2.0",
-            "O(1)",
-            "Makes a replica of the sender the primary; sent only by a node that hands its role over",
-        ),
-        run: take_over,
-    },
+    row(Server, "failover", -1, ADMIN | NOSCRIPT | STALE, failover).docs(
+        "6.2.0",
+        "O(1)",
+        "Hands this node's role to a replica that has caught up, and becomes its replica",
+    ),
+    row(Server, "haypile-takeover", 3, CHANGE, take_over).docs(
+        "0.2.0",
+        "O(1)",
+        "Makes a replica of the sender the primary; sent only by a node that hands its role over",
+    ),
 ];
 
 fn failover(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

@@ -1,6 +1,6 @@
 //! HOTKEYS: which keys take the most time and traffic. HAYPILE-TOP: the same and more, for a whole cluster.
 
-use super::{Sub, help, is_cluster, process, run_subcommand, spec, tell_all, words};
+use super::{Sub, help, is_cluster, process, row, run_subcommand, spec, tell_all, words};
 use crate::request::hot_keys::{HotKeys, TrackingSession};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
@@ -25,31 +25,22 @@ const COUNT_DEFAULT: u64 = 10;
 const SLOTS: u16 = 16384;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: Spec {
-            subcommands: &[
-                spec(Server, "start", -2, FLAGS, "8.6.0", "O(cores)", "Begins to track the hottest keys"),
-                spec(Server, "stop", 2, FLAGS, "8.6.0", "O(1)", "Ends tracking, and keeps the results"),
-                spec(Server, "get", 2, FLAGS, "8.6.0", "O(cores)", "Answers the hottest keys"),
-                spec(Server, "reset", 2, FLAGS, "8.6.0", "O(cores)", "Drops the results"),
-                spec(Server, "help", 2, LOADING | STALE, "8.6.1", "O(1)", "Prints this help"),
-            ],
-            ..spec(Server, "hotkeys", -2, 0, "8.6.0", "Depends on subcommand.", "Commands about hot keys")
-        },
-        run: |ctx, args| run_subcommand(SUBS, ctx, args),
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-top",
-            3,
-            FLAGS | NO_MULTI | LOADING | STALE,
-            "0.3.0",
-            "O(cores)",
-            "Records the busiest keys, clients, users and tables; sent by nodes and haypile top",
-        ),
-        run: top,
-    },
+    row(Server, "hotkeys", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("8.6.0", "Depends on subcommand.", "Commands about hot keys"),
+    row(Server, "haypile-top", 3, FLAGS | NO_MULTI | LOADING | STALE, top).docs(
+        "0.3.0",
+        "O(cores)",
+        "Records the busiest keys, clients, users and tables; sent by nodes and haypile top",
+    ),
+];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "start", -2, FLAGS, "8.6.0", "O(cores)", "Begins to track the hottest keys"),
+    spec(Server, "stop", 2, FLAGS, "8.6.0", "O(1)", "Ends tracking, and keeps the results"),
+    spec(Server, "get", 2, FLAGS, "8.6.0", "O(cores)", "Answers the hottest keys"),
+    spec(Server, "reset", 2, FLAGS, "8.6.0", "O(cores)", "Drops the results"),
+    spec(Server, "help", 2, LOADING | STALE, "8.6.1", "O(1)", "Prints this help"),
 ];
 
 pub(super) const SUBS: &[Sub] =

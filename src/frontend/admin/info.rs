@@ -9,7 +9,7 @@ mod figures;
 mod replication;
 mod sections;
 
-use super::{request_stats, spec, summed};
+use super::{request_stats, row, summed};
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use figures::{Figures, Tables};
@@ -24,18 +24,11 @@ use haypile_commands::command::flag::{DANGEROUS, LOADING, STALE};
 use haypile_engine::scheduler::messages::TableKeys;
 use std::collections::BTreeMap;
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: spec(
-        Server,
-        "info",
-        -1,
-        LOADING | STALE | DANGEROUS,
-        "1.0.0",
-        "O(cores)",
-        "Answers facts and counters of the server",
-    ),
-    run: info,
-}];
+pub const COMMANDS: &[FrontCommand] = &[row(Server, "info", -1, LOADING | STALE | DANGEROUS, info).docs(
+    "1.0.0",
+    "O(cores)",
+    "Answers facts and counters of the server",
+)];
 
 fn info(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if args.len() >= 3 && args.is(1, "keyspace") && args.is(2, "1") {

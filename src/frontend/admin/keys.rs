@@ -1,7 +1,7 @@
 //! KEYS, SCAN and RANDOMKEY: commands about all keys of a table. The shards do the searching; this file
 //! handles cursors and the order in which shards are visited.
 
-use super::{asks_each_core, request_about_all_keys, spec};
+use super::{asks_each_core, request_about_all_keys, row};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -20,34 +20,17 @@ use haypile_engine::scheduler::scan::cursor::Position;
 use std::sync::Arc;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "keys",
-            2,
-            READONLY | DANGEROUS,
-            "1.0.0",
-            "O(N) with N being the number of keys",
-            "Answers all keys that match a pattern",
-        ),
-        run: keys,
-    },
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "scan",
-            -2,
-            READONLY,
-            "2.8.0",
-            "O(1) for every call, O(N) for all of them together",
-            "Iterates over the keys",
-        ),
-        run: scan,
-    },
-    FrontCommand {
-        spec: spec(Generic, "randomkey", 1, READONLY, "1.0.0", "O(1)", "Returns a random key"),
-        run: randomkey,
-    },
+    row(Generic, "keys", 2, READONLY | DANGEROUS, keys).docs(
+        "1.0.0",
+        "O(N) with N being the number of keys",
+        "Answers all keys that match a pattern",
+    ),
+    row(Generic, "scan", -2, READONLY, scan).docs(
+        "2.8.0",
+        "O(1) for every call, O(N) for all of them together",
+        "Iterates over the keys",
+    ),
+    row(Generic, "randomkey", 1, READONLY, randomkey).docs("1.0.0", "O(1)", "Returns a random key"),
 ];
 
 fn keys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

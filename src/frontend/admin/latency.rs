@@ -1,6 +1,6 @@
 //! LATENCY: distributions of command times, and events that took longer than the threshold.
 
-use super::{Sub, help, run_subcommand, spec, summed};
+use super::{Sub, help, row, run_subcommand, spec, summed};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::commands::{CommandStat, CommandStats, command_of};
@@ -16,21 +16,20 @@ use std::fmt::Write;
 
 const FLAGS: u32 = ADMIN | LOADING | STALE | NOSCRIPT;
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "doctor", 2, FLAGS, "2.8.13", "O(1)", "Says in words what took long"),
-            spec(Server, "graph", 3, FLAGS, "2.8.13", "O(1)", "Draws an event's samples"),
-            spec(Server, "histogram", -2, FLAGS, "7.0.0", "O(commands)", "Answers how long commands take"),
-            spec(Server, "history", 3, FLAGS, "2.8.13", "O(1)", "Answers an event's samples"),
-            spec(Server, "latest", 2, FLAGS, "2.8.13", "O(1)", "Answers the latest sample of every event"),
-            spec(Server, "reset", -2, FLAGS, "2.8.13", "O(1)", "Forgets samples"),
-            spec(Server, "help", 2, LOADING | STALE, "2.8.13", "O(1)", "Prints this help"),
-        ],
-        ..spec(Server, "latency", -2, 0, "2.8.13", "Depends on subcommand.", "Commands about latencies")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "latency", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("2.8.13", "Depends on subcommand.", "Commands about latencies")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "doctor", 2, FLAGS, "2.8.13", "O(1)", "Says in words what took long"),
+    spec(Server, "graph", 3, FLAGS, "2.8.13", "O(1)", "Draws an event's samples"),
+    spec(Server, "histogram", -2, FLAGS, "7.0.0", "O(commands)", "Answers how long commands take"),
+    spec(Server, "history", 3, FLAGS, "2.8.13", "O(1)", "Answers an event's samples"),
+    spec(Server, "latest", 2, FLAGS, "2.8.13", "O(1)", "Answers the latest sample of every event"),
+    spec(Server, "reset", -2, FLAGS, "2.8.13", "O(1)", "Forgets samples"),
+    spec(Server, "help", 2, LOADING | STALE, "2.8.13", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("doctor", |_, _| Ok(request_events(doctor))),

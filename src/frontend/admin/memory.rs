@@ -1,7 +1,7 @@
 //! MEMORY: where the memory is. MEMORY USAGE is about a key, and is in `command/memory.rs` of
 //! `haypile-commands`.
 
-use super::{Sub, help, process, request_stats, run_subcommand, spec};
+use super::{Sub, help, process, request_stats, row, run_subcommand, spec};
 use crate::request::{Ctx, FrontCommand};
 use haypile_base::config::memory_bytes;
 use haypile_base::error::ClientError;
@@ -15,18 +15,17 @@ use haypile_commands::command::flag::{LOADING, NOSCRIPT, STALE};
 use haypile_commands::command::memory::USAGE;
 use std::fmt::Write;
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "doctor", 2, NOSCRIPT, "4.0.0", "O(cores)", "Says in words what memory is short"),
-            spec(Server, "help", 2, LOADING | STALE, "4.0.0", "O(1)", "Prints this help"),
-            spec(Server, "stats", 2, NOSCRIPT, "4.0.0", "O(cores)", "Answers where the memory is"),
-            USAGE,
-        ],
-        ..spec(Server, "memory", -2, 0, "4.0.0", "Depends on subcommand.", "Commands about memory")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "memory", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("4.0.0", "Depends on subcommand.", "Commands about memory")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "doctor", 2, NOSCRIPT, "4.0.0", "O(cores)", "Says in words what memory is short"),
+    spec(Server, "help", 2, LOADING | STALE, "4.0.0", "O(1)", "Prints this help"),
+    spec(Server, "stats", 2, NOSCRIPT, "4.0.0", "O(cores)", "Answers where the memory is"),
+    USAGE,
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("doctor", |_, _| Ok(request_stats(|ctx, total, _| doctor(ctx, total)))),

@@ -1,7 +1,7 @@
 //! MIGRATE. The replication thread moves the keys, so no core waits for the other server.
 
 use super::replication::replication_request;
-use super::spec;
+use super::row;
 use super::words::integer;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
@@ -11,28 +11,16 @@ use haypile_base::resp::args::Args;
 use haypile_base::slot::assignment::Peer;
 use haypile_commands::command::flag::{DANGEROUS, NO_MULTI, NOSCRIPT, PAUSABLE, WRITE};
 use haypile_commands::command::options::int;
-use haypile_commands::command::{Group, KeyArg, Keys, Spec};
+use haypile_commands::command::{Group, KeyArg, Keys};
 use haypile_engine::scheduler::messages::{Migration, ReplicationRequest};
 use std::ops::Range;
 use std::time::Duration;
 
 const FLAGS: u32 = WRITE | DANGEROUS | PAUSABLE | NO_MULTI | NOSCRIPT;
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        keys: Keys::Find(|args| Ok(options(args)?.keys.map(|arg| KeyArg { arg, table: None }).collect())),
-        ..spec(
-            Group::Generic,
-            "migrate",
-            -6,
-            FLAGS,
-            "2.6.0",
-            "O(N) in the values",
-            "Moves keys to another server",
-        )
-    },
-    run: migrate,
-}];
+pub const COMMANDS: &[FrontCommand] = &[row(Group::Generic, "migrate", -6, FLAGS, migrate)
+    .with_keys(Keys::Find(|args| Ok(options(args)?.keys.map(|arg| KeyArg { arg, table: None }).collect())))
+    .docs("2.6.0", "O(N) in the values", "Moves keys to another server")];
 
 /// What a timeout of 0 or less stands for; as in Redis.
 const TIMEOUT_DEFAULT_MS: u64 = 1_000;

@@ -95,7 +95,32 @@ pub fn all() -> impl Iterator<Item = &'static FrontCommand> {
     .flatten()
 }
 
-/// The `Spec` of a command without keys and subcommands.
+/// A command without keys and subcommands. `docs` must describe it.
+const fn row(group: Group, name: &'static str, arity: i32, flags: u32, run: FrontHandler) -> FrontCommand {
+    FrontCommand { spec: spec(group, name, arity, flags, "", "", ""), run }
+}
+
+impl FrontCommand {
+    /// Adds what COMMAND DOCS says. `since` is the first version that has the command.
+    const fn docs(
+        self,
+        since: &'static str,
+        complexity: &'static str,
+        summary: &'static str,
+    ) -> FrontCommand {
+        FrontCommand { spec: Spec { since, complexity, summary, ..self.spec }, ..self }
+    }
+
+    const fn with_keys(self, keys: Keys) -> FrontCommand {
+        FrontCommand { spec: Spec { keys, ..self.spec }, ..self }
+    }
+
+    const fn with_subcommands(self, subcommands: &'static [Spec]) -> FrontCommand {
+        FrontCommand { spec: Spec { subcommands, ..self.spec }, ..self }
+    }
+}
+
+/// The `Spec` of a subcommand without keys.
 const fn spec(
     group: Group,
     name: &'static str,
@@ -208,6 +233,13 @@ mod tests {
         let count = names.len();
         names.dedup();
         assert_eq!(names.len(), count);
+    }
+
+    #[test]
+    fn every_command_is_described() {
+        for FrontCommand { spec, .. } in all() {
+            assert!(![spec.since, spec.complexity, spec.summary].contains(&""), "{}", spec.name);
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! the rest is refused with the reason.
 
 use super::replication::replication_request;
-use super::spec;
+use super::row;
 use super::words::integer;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
@@ -17,42 +17,20 @@ use haypile_engine::scheduler::messages::ReplicationRequest;
 const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Server,
-            "purgelogsto",
-            -2,
-            CHANGE,
-            "0.2.0",
-            PER_SEGMENT,
-            "Removes old log that nothing needs",
-        ),
-        run: purge_logs_to,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "dbslaveof",
-            -2,
-            CHANGE,
-            "0.2.0",
-            "O(1)",
-            "Copies a database from the primary again",
-        ),
-        run: db_slave_of,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "clearreplicationid",
-            1,
-            CHANGE,
-            "0.2.0",
-            "O(1)",
-            "Makes the next REPLICAOF of this node copy everything",
-        ),
-        run: |ctx, _| Ok(replication_request(ctx, ReplicationRequest::ClearHistory)),
-    },
+    row(Server, "purgelogsto", -2, CHANGE, purge_logs_to).docs(
+        "0.2.0",
+        PER_SEGMENT,
+        "Removes old log that nothing needs",
+    ),
+    row(Server, "dbslaveof", -2, CHANGE, db_slave_of).docs(
+        "0.2.0",
+        "O(1)",
+        "Copies a database from the primary again",
+    ),
+    row(Server, "clearreplicationid", 1, CHANGE, |ctx, _| {
+        Ok(replication_request(ctx, ReplicationRequest::ClearHistory))
+    })
+    .docs("0.2.0", "O(1)", "Makes the next REPLICAOF of this node copy everything"),
 ];
 
 const PER_SEGMENT: &str = "O(N) where N is the number of segments that go";

@@ -3,8 +3,8 @@
 //! Syntax, arity and error texts are those of Pika 3.4.0 (`src/pika_cluster.cc`).
 
 use super::replication::replication_request;
-use super::spec;
 use super::words::{integer, tcp_port};
+use super::{row, spec};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -25,58 +25,41 @@ const SINCE: &str = "0.3.0";
 const BY_SLOT: &str = "O(N) where N is the number of slots";
 const BY_KEY: &str = "O(N) where N is the number of keys and elements in the slots";
 
-const fn row(name: &'static str, arity: i32, complexity: &'static str, summary: &'static str) -> Spec {
+const fn sub(name: &'static str, arity: i32, complexity: &'static str, summary: &'static str) -> Spec {
     spec(Cluster, name, arity, ALL, SINCE, complexity, summary)
 }
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            row("info", -3, BY_SLOT, "Shows slot roles, tables or migration progress"),
-            row("addslots", -3, BY_SLOT, "Makes the node the primary of slots, which begin empty"),
-            row("delslots", -3, BY_SLOT, "Takes slots from the node, with their data"),
-            row("slotsslaveof", -5, BY_SLOT, "Makes slots replicate from another node, or (NO ONE) stop"),
-            row("addtable", 4, "O(1)", "Adds a table, none of whose slots is here"),
-            row("deltable", 3, BY_SLOT, "Takes a table from the node, with its data"),
-            row("migrateslot", -5, BY_KEY, "Moves slots to another node while they are used"),
-            row(
-                "takeslots",
-                -5,
-                BY_SLOT,
-                "As ADDSLOTS and SLOTSSLAVEOF in one step: the slots are never writable here",
-            ),
-            row("awaitslots", -3, BY_SLOT, "Changes no other slots until it takes over these; sent by nodes"),
-            row(
-                "dropslots",
-                -5,
-                BY_SLOT,
-                "Removes slots that replicate from the node named, with their data",
-            ),
-            row(
-                "moveslot",
-                4,
-                BY_KEY,
-                "Moves slots of every table to another shard of this node while they are used",
-            ),
-            row("migratecancel", 2, "O(1)", "Ends a migration before its slots change hands"),
-            row(
-                "digest",
-                -3,
-                BY_KEY,
-                "Returns a checksum of the slots' data, to be compared with another node's",
-            ),
-            row("snapshot", -3, BY_SLOT, "As DIGEST in two steps, for other nodes: fixes the state"),
-            row("digestof", 3, BY_KEY, "The second step of SNAPSHOT"),
-        ],
-        ..row(
-            "pkcluster",
-            -2,
-            "Depends on subcommand.",
-            "Commands about the slots of a node in sharding mode",
-        )
-    },
-    run: pkcluster,
-}];
+pub const COMMANDS: &[FrontCommand] = &[row(Cluster, "pkcluster", -2, ALL, pkcluster)
+    .with_subcommands(SUBCOMMANDS)
+    .docs(SINCE, "Depends on subcommand.", "Commands about the slots of a node in sharding mode")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    sub("info", -3, BY_SLOT, "Shows slot roles, tables or migration progress"),
+    sub("addslots", -3, BY_SLOT, "Makes the node the primary of slots, which begin empty"),
+    sub("delslots", -3, BY_SLOT, "Takes slots from the node, with their data"),
+    sub("slotsslaveof", -5, BY_SLOT, "Makes slots replicate from another node, or (NO ONE) stop"),
+    sub("addtable", 4, "O(1)", "Adds a table, none of whose slots is here"),
+    sub("deltable", 3, BY_SLOT, "Takes a table from the node, with its data"),
+    sub("migrateslot", -5, BY_KEY, "Moves slots to another node while they are used"),
+    sub(
+        "takeslots",
+        -5,
+        BY_SLOT,
+        "As ADDSLOTS and SLOTSSLAVEOF in one step: the slots are never writable here",
+    ),
+    sub("awaitslots", -3, BY_SLOT, "Changes no other slots until it takes over these; sent by nodes"),
+    sub("dropslots", -5, BY_SLOT, "Removes slots that replicate from the node named, with their data"),
+    sub(
+        "moveslot",
+        4,
+        BY_KEY,
+        "Moves slots of every table to another shard of this node while they are used",
+    ),
+    sub("migratecancel", 2, "O(1)", "Ends a migration before its slots change hands"),
+    sub("digest", -3, BY_KEY, "Returns a checksum of the slots' data, to be compared with another node's"),
+    sub("snapshot", -3, BY_SLOT, "As DIGEST in two steps, for other nodes: fixes the state"),
+    sub("digestof", 3, BY_KEY, "The second step of SNAPSHOT"),
+];
 
 /// A subcommand.
 struct Sub {

@@ -5,7 +5,7 @@
 
 use super::shared::may_be_node;
 use super::words::{integer, too_many};
-use super::{Sub, help, run_subcommand, spec};
+use super::{Sub, help, row, run_subcommand, spec};
 use crate::request::{Answer, Ctx, FrontCommand, Reported};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -29,112 +29,63 @@ const PER_NAME: &str = "O(N) where N is the number of names";
 const PER_RECEIVER: &str = "O(N+M) where N is the number of receivers and M the number of patterns";
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(PubSub, "publish", 3, SENDS, "2.0.0", PER_RECEIVER, "Sends a message to a channel"),
-        run: |_, args| publish(args, false),
-    },
-    FrontCommand {
-        spec: spec(
-            PubSub,
-            "spublish",
-            3,
-            SENDS,
-            "7.0.0",
-            "O(N) where N is the number of receivers",
-            "Sends a message to a shard channel",
-        ),
-        run: |_, args| publish(args, true),
-    },
-    FrontCommand {
-        spec: spec(PubSub, "subscribe", -2, CHANGES, "2.0.0", PER_NAME, "Listens to channels"),
-        run: |_, args| change(args, Space::Channels, true),
-    },
-    FrontCommand {
-        spec: spec(PubSub, "unsubscribe", -1, CHANGES, "2.0.0", PER_NAME, "Stops listening to channels"),
-        run: |_, args| change(args, Space::Channels, false),
-    },
-    FrontCommand {
-        spec: spec(
-            PubSub,
-            "psubscribe",
-            -2,
-            CHANGES,
-            "2.0.0",
-            PER_NAME,
-            "Listens to the channels that match patterns",
-        ),
-        run: |_, args| change(args, Space::Patterns, true),
-    },
-    FrontCommand {
-        spec: spec(
-            PubSub,
-            "punsubscribe",
-            -1,
-            CHANGES,
-            "2.0.0",
-            PER_NAME,
-            "Stops listening to the channels that match patterns",
-        ),
-        run: |_, args| change(args, Space::Patterns, false),
-    },
-    FrontCommand {
-        spec: spec(PubSub, "ssubscribe", -2, CHANGES, "7.0.0", PER_NAME, "Listens to shard channels"),
-        run: |_, args| change(args, Space::ShardChannels, true),
-    },
-    FrontCommand {
-        spec: spec(
-            PubSub,
-            "sunsubscribe",
-            -1,
-            CHANGES,
-            "7.0.0",
-            PER_NAME,
-            "Stops listening to shard channels",
-        ),
-        run: |_, args| change(args, Space::ShardChannels, false),
-    },
-    FrontCommand {
-        spec: spec(
-            Cluster,
-            "haypile-subscribers",
-            -2,
-            ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE,
-            "0.2.0",
-            PER_NAME,
-            "Reports the subscribers of another node, and asks for their keyspace events; sent by nodes only",
-        ),
-        run: reported,
-    },
-    FrontCommand {
-        spec: Spec {
-            subcommands: &[
-                spec(PubSub, "channels", -2, FLAGS, "2.8.0", PER_NAME, "Lists channels with subscribers"),
-                spec(PubSub, "numpat", 2, FLAGS, "2.8.0", "O(1)", "Counts the patterns with subscribers"),
-                spec(PubSub, "numsub", -2, FLAGS, "2.8.0", PER_NAME, "Counts the subscribers of channels"),
-                spec(
-                    PubSub,
-                    "shardchannels",
-                    -2,
-                    FLAGS,
-                    "7.0.0",
-                    PER_NAME,
-                    "Lists shard channels with subscribers",
-                ),
-                spec(
-                    PubSub,
-                    "shardnumsub",
-                    -2,
-                    FLAGS,
-                    "7.0.0",
-                    PER_NAME,
-                    "Counts the subscribers of shard channels",
-                ),
-                spec(PubSub, "help", 2, LOADING | STALE, "6.2.0", "O(1)", "Prints this help"),
-            ],
-            ..spec(PubSub, "pubsub", -2, 0, "2.8.0", "Depends on subcommand.", "Commands about subscribers")
-        },
-        run: |ctx, args| run_subcommand(SUBS, ctx, args),
-    },
+    row(PubSub, "publish", 3, SENDS, |_, args| publish(args, false)).docs(
+        "2.0.0",
+        PER_RECEIVER,
+        "Sends a message to a channel",
+    ),
+    row(PubSub, "spublish", 3, SENDS, |_, args| publish(args, true)).docs(
+        "7.0.0",
+        "O(N) where N is the number of receivers",
+        "Sends a message to a shard channel",
+    ),
+    row(PubSub, "subscribe", -2, CHANGES, |_, args| change(args, Space::Channels, true)).docs(
+        "2.0.0",
+        PER_NAME,
+        "Listens to channels",
+    ),
+    row(PubSub, "unsubscribe", -1, CHANGES, |_, args| change(args, Space::Channels, false)).docs(
+        "2.0.0",
+        PER_NAME,
+        "Stops listening to channels",
+    ),
+    row(PubSub, "psubscribe", -2, CHANGES, |_, args| change(args, Space::Patterns, true)).docs(
+        "2.0.0",
+        PER_NAME,
+        "Listens to the channels that match patterns",
+    ),
+    row(PubSub, "punsubscribe", -1, CHANGES, |_, args| change(args, Space::Patterns, false)).docs(
+        "2.0.0",
+        PER_NAME,
+        "Stops listening to the channels that match patterns",
+    ),
+    row(PubSub, "ssubscribe", -2, CHANGES, |_, args| change(args, Space::ShardChannels, true)).docs(
+        "7.0.0",
+        PER_NAME,
+        "Listens to shard channels",
+    ),
+    row(PubSub, "sunsubscribe", -1, CHANGES, |_, args| change(args, Space::ShardChannels, false)).docs(
+        "7.0.0",
+        PER_NAME,
+        "Stops listening to shard channels",
+    ),
+    row(Cluster, "haypile-subscribers", -2, ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE, reported).docs(
+        "0.2.0",
+        PER_NAME,
+        "Reports the subscribers of another node, and asks for their keyspace events; sent by nodes only",
+    ),
+    row(PubSub, "pubsub", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("2.8.0", "Depends on subcommand.", "Commands about subscribers"),
+];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(PubSub, "channels", -2, FLAGS, "2.8.0", PER_NAME, "Lists channels with subscribers"),
+    spec(PubSub, "numpat", 2, FLAGS, "2.8.0", "O(1)", "Counts the patterns with subscribers"),
+    spec(PubSub, "numsub", -2, FLAGS, "2.8.0", PER_NAME, "Counts the subscribers of channels"),
+    spec(PubSub, "shardchannels", -2, FLAGS, "7.0.0", PER_NAME, "Lists shard channels with subscribers"),
+    spec(PubSub, "shardnumsub", -2, FLAGS, "7.0.0", PER_NAME, "Counts the subscribers of shard channels"),
+    spec(PubSub, "help", 2, LOADING | STALE, "6.2.0", "O(1)", "Prints this help"),
 ];
 
 pub(super) const SUBS: &[Sub] = &[

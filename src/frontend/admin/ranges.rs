@@ -2,7 +2,7 @@
 //! searches its own keys; here their responses are merged. `conn/forward/spread.rs` merges the ranges of a
 //! cluster's nodes.
 
-use super::{request_about_all_keys, request_about_keys, spec, with_slots};
+use super::{request_about_all_keys, request_about_keys, row, with_slots};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -23,55 +23,27 @@ const OF_A_RANGE: &str = "O(S+N) with S being the number of slots and N that of 
      until LIMIT of this type are found";
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "scanx",
-            -3,
-            READONLY,
-            "3.0.3",
-            OF_A_RANGE,
-            "Iterates over the keys of one type in byte order, from a name on",
-        ),
-        run: scanx,
-    },
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "pkscanrange",
-            -4,
-            READONLY | ANY_KEY,
-            "3.0.4",
-            OF_A_RANGE,
-            "Keys of one type in a range of names, in byte order; of strings the values too if wanted",
-        ),
-        run: |ctx, args| scan_range(ctx, args, false),
-    },
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "pkrscanrange",
-            -4,
-            READONLY | ANY_KEY,
-            "3.0.4",
-            OF_A_RANGE,
-            "Keys of one type in a range of names, the last first",
-        ),
-        run: |ctx, args| scan_range(ctx, args, true),
-    },
-    FrontCommand {
-        spec: spec(
-            Generic,
-            "pkpatternmatchdel",
-            3,
-            WRITE | PAUSABLE | DANGEROUS | ANY_KEY,
-            "3.2.3",
-            "O(N) with N being the number of keys",
-            "Deletes the keys of one type that match a pattern, one after the other: others see it half done, \
-             and what is written meanwhile may stay",
-        ),
-        run: pattern_match_del,
-    },
+    row(Generic, "scanx", -3, READONLY, scanx).docs(
+        "3.0.3",
+        OF_A_RANGE,
+        "Iterates over the keys of one type in byte order, from a name on",
+    ),
+    row(Generic, "pkscanrange", -4, READONLY | ANY_KEY, |ctx, args| scan_range(ctx, args, false)).docs(
+        "3.0.4",
+        OF_A_RANGE,
+        "Keys of one type in a range of names, in byte order; of strings the values too if wanted",
+    ),
+    row(Generic, "pkrscanrange", -4, READONLY | ANY_KEY, |ctx, args| scan_range(ctx, args, true)).docs(
+        "3.0.4",
+        OF_A_RANGE,
+        "Keys of one type in a range of names, the last first",
+    ),
+    row(Generic, "pkpatternmatchdel", 3, WRITE | PAUSABLE | DANGEROUS | ANY_KEY, pattern_match_del).docs(
+        "3.2.3",
+        "O(N) with N being the number of keys",
+        "Deletes the keys of one type that match a pattern, one after the other: others see it half done, \
+         and what is written meanwhile may stay",
+    ),
 ];
 
 const KINDS: &[(&str, Kind)] = &[

@@ -1,6 +1,6 @@
 //! REPLCONF, PSYNC and SYNC: how a Redis, or a program that acts as one, becomes a replica of this node.
 
-use super::spec;
+use super::row;
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -16,42 +16,21 @@ use haypile_replication::protocol::status::Link;
 const COPIES: u32 = ADMIN | NOSCRIPT | DANGEROUS;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Server,
-            "replconf",
-            -1,
-            ADMIN | NOSCRIPT | LOADING | STALE | DANGEROUS,
-            "3.0.0",
-            "O(1)",
-            "Announces the capabilities of a Redis replica; sent by replicas only",
-        ),
-        run: replconf,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "psync",
-            -3,
-            COPIES,
-            "2.8.0",
-            "O(N) with N being the number of keys, unless little is missing",
-            "Makes the connection the replication link of a Redis replica",
-        ),
-        run: psync,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "sync",
-            1,
-            COPIES,
-            "1.0.0",
-            "O(N) with N being the number of keys",
-            "As PSYNC, for programs that take only full copies",
-        ),
-        run: |ctx, _| attach_replica(ctx, |_| {}),
-    },
+    row(Server, "replconf", -1, ADMIN | NOSCRIPT | LOADING | STALE | DANGEROUS, replconf).docs(
+        "3.0.0",
+        "O(1)",
+        "Announces the capabilities of a Redis replica; sent by replicas only",
+    ),
+    row(Server, "psync", -3, COPIES, psync).docs(
+        "2.8.0",
+        "O(N) with N being the number of keys, unless little is missing",
+        "Makes the connection the replication link of a Redis replica",
+    ),
+    row(Server, "sync", 1, COPIES, |ctx, _| attach_replica(ctx, |_| {})).docs(
+        "1.0.0",
+        "O(N) with N being the number of keys",
+        "As PSYNC, for programs that take only full copies",
+    ),
 ];
 
 fn replconf(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

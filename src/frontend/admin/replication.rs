@@ -1,6 +1,6 @@
 //! Commands about replication. Carried out by the replication thread.
 
-use super::spec;
+use super::row;
 use super::words::tcp_port;
 use crate::request::node::Node;
 use crate::request::{Answer, Ctx, FrontCommand, cores};
@@ -20,74 +20,34 @@ const CHANGE: u32 = ADMIN | NOSCRIPT | STALE | DANGEROUS;
 const REPLICAOF_SUMMARY: &str = "Makes this node a replica of another one, or (NO ONE) a primary";
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(Server, "replicaof", -3, CHANGE, "5.0.0", "O(1)", REPLICAOF_SUMMARY),
-        run: replicaof,
-    },
-    FrontCommand {
-        spec: spec(Server, "slaveof", -3, CHANGE, "1.0.0", "O(1)", REPLICAOF_SUMMARY),
-        run: replicaof,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "role",
-            1,
-            NOSCRIPT | LOADING | STALE | FAST | DANGEROUS,
+    row(Server, "replicaof", -3, CHANGE, replicaof).docs("5.0.0", "O(1)", REPLICAOF_SUMMARY),
+    row(Server, "slaveof", -3, CHANGE, replicaof).docs("1.0.0", "O(1)", REPLICAOF_SUMMARY),
+    row(Server, "role", 1, NOSCRIPT | LOADING | STALE | FAST | DANGEROUS, |ctx, _| Ok(role(ctx.node).into()))
+        .docs(
             "2.8.12",
             "O(1)",
             "Answers whether the node is a primary or a replica, and how it stands with the others",
         ),
-        run: |ctx, _| Ok(role(ctx.node).into()),
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "wait",
-            3,
-            0,
-            "3.0.0",
-            "O(1)",
-            "Waits until so many replicas have what was written before, and answers how many have",
-        ),
-        run: wait,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "waitaof",
-            4,
-            0,
-            "7.2.0",
-            "O(1)",
-            "Waits until what was written before is on disk, here and on so many replicas",
-        ),
-        run: waitaof,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-wait",
-            -5,
-            ADMIN | NOSCRIPT,
-            "0.3.0",
-            "O(N) where N is the number of slots",
-            "Runs WAIT or WAITAOF for a client of another node that has written these slots; sent by nodes only",
-        ),
-        run: wait_for_node,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-follow",
-            -3,
-            CHANGE,
-            "0.2.0",
-            "O(1)",
-            "Makes the connection a replication link; sent by nodes and captures only",
-        ),
-        run: attach_replica,
-    },
+    row(Server, "wait", 3, 0, wait).docs(
+        "3.0.0",
+        "O(1)",
+        "Waits until so many replicas have what was written before, and answers how many have",
+    ),
+    row(Server, "waitaof", 4, 0, waitaof).docs(
+        "7.2.0",
+        "O(1)",
+        "Waits until what was written before is on disk, here and on so many replicas",
+    ),
+    row(Server, "haypile-wait", -5, ADMIN | NOSCRIPT, wait_for_node).docs(
+        "0.3.0",
+        "O(N) where N is the number of slots",
+        "Runs WAIT or WAITAOF for a client of another node that has written these slots; sent by nodes only",
+    ),
+    row(Server, "haypile-follow", -3, CHANGE, attach_replica).docs(
+        "0.2.0",
+        "O(1)",
+        "Makes the connection a replication link; sent by nodes and captures only",
+    ),
 ];
 
 fn replicaof(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {

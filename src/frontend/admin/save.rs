@@ -1,7 +1,7 @@
 //! SAVE and BGSAVE: backups. The replication thread makes them.
 
 use super::replication::replication_request;
-use super::spec;
+use super::row;
 use crate::request::{Answer, Ctx, FrontCommand};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -12,30 +12,15 @@ use haypile_engine::scheduler::messages::ReplicationRequest;
 const BY_FILES: &str = "O(files)";
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Server,
-            "save",
-            1,
-            ADMIN | NOSCRIPT | NO_MULTI | DANGEROUS,
-            "1.0.0",
-            BY_FILES,
-            "Makes a backup, and answers when it is there. Other clients go on",
-        ),
-        run: |ctx, _| Ok(replication_request(ctx, ReplicationRequest::Save { wait: true })),
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "bgsave",
-            -1,
-            ADMIN | NOSCRIPT | DANGEROUS,
-            "1.0.0",
-            BY_FILES,
-            "Begins to make a backup",
-        ),
-        run: bgsave,
-    },
+    row(Server, "save", 1, ADMIN | NOSCRIPT | NO_MULTI | DANGEROUS, |ctx, _| {
+        Ok(replication_request(ctx, ReplicationRequest::Save { wait: true }))
+    })
+    .docs("1.0.0", BY_FILES, "Makes a backup, and answers when it is there. Other clients go on"),
+    row(Server, "bgsave", -1, ADMIN | NOSCRIPT | DANGEROUS, bgsave).docs(
+        "1.0.0",
+        BY_FILES,
+        "Begins to make a backup",
+    ),
 ];
 
 /// Redis's SCHEDULE waits for a rewrite of its log, which does not exist here.

@@ -2,8 +2,8 @@
 //! runs.
 
 use super::words::{fields, too_many};
-use super::{Sub, help, is_cluster, run_subcommand, shared, spec};
-use crate::request::{Answer, Called, Ctx, FrontCommand};
+use super::{Sub, help, is_cluster, row, run_subcommand, shared, spec};
+use crate::request::{Answer, Called, Ctx, FrontCommand, FrontHandler};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -26,63 +26,39 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const RUNS: u32 = RUNS_SCRIPT | NOSCRIPT | STALE | SKIP_MONITOR | LOOKS_ONLY;
+const AS_RUN: &str = "Depends on what is run";
 
-/// The `Spec` of a command that runs a script or function.
-const fn calls(name: &'static str, flags: u32, since: &'static str, summary: &'static str) -> Spec {
-    let complexity = "Depends on what is run";
-    Spec { keys: Keys::Find(keys), ..spec(Scripting, name, -3, RUNS | flags, since, complexity, summary) }
+/// A command that runs a script or function.
+const fn calls(name: &'static str, flags: u32, run: FrontHandler) -> FrontCommand {
+    row(Scripting, name, -3, RUNS | flags, run).with_keys(Keys::Find(keys))
 }
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand { spec: calls("eval", MAY_REPLICATE, "2.6.0", "Runs a Lua script"), run: eval },
-    FrontCommand {
-        spec: calls(
-            "evalsha",
-            MAY_REPLICATE,
-            "2.6.0",
-            "Runs a Lua script that the server knows, by its SHA1",
-        ),
-        run: evalsha,
-    },
-    FrontCommand {
-        spec: calls("eval_ro", READONLY, "7.0.0", "Runs a Lua script that writes nothing"),
-        run: eval,
-    },
-    FrontCommand {
-        spec: calls("evalsha_ro", READONLY, "7.0.0", "Runs a Lua script that writes nothing, by its SHA1"),
-        run: evalsha,
-    },
-    FrontCommand { spec: calls("fcall", MAY_REPLICATE, "7.0.0", "Runs a function"), run: fcall },
-    FrontCommand {
-        spec: calls("fcall_ro", READONLY, "7.0.0", "Runs a function that writes nothing"),
-        run: fcall,
-    },
-    FrontCommand {
-        spec: spec(
-            Scripting,
-            "haypile-script",
-            -7,
-            RUNS | MAY_REPLICATE | ADMIN,
-            "0.3.0",
-            "Depends on what is run",
-            "Runs a script for a client of another node; sent by nodes only",
-        ),
-        run: run_for,
-    },
-    FrontCommand {
-        spec: Spec {
-            subcommands: SCRIPT_ROWS,
-            ..spec(Scripting, "script", -2, 0, "2.6.0", "Depends on the subcommand", "Manages scripts")
-        },
-        run: |ctx, args| run_subcommand(SCRIPT_SUBS, ctx, args),
-    },
-    FrontCommand {
-        spec: Spec {
-            subcommands: FUNCTION_ROWS,
-            ..spec(Scripting, "function", -2, 0, "7.0.0", "Depends on the subcommand", "Manages functions")
-        },
-        run: |ctx, args| run_subcommand(FUNCTION_SUBS, ctx, args),
-    },
+    calls("eval", MAY_REPLICATE, eval).docs("2.6.0", AS_RUN, "Runs a Lua script"),
+    calls("evalsha", MAY_REPLICATE, evalsha).docs(
+        "2.6.0",
+        AS_RUN,
+        "Runs a Lua script that the server knows, by its SHA1",
+    ),
+    calls("eval_ro", READONLY, eval).docs("7.0.0", AS_RUN, "Runs a Lua script that writes nothing"),
+    calls("evalsha_ro", READONLY, evalsha).docs(
+        "7.0.0",
+        AS_RUN,
+        "Runs a Lua script that writes nothing, by its SHA1",
+    ),
+    calls("fcall", MAY_REPLICATE, fcall).docs("7.0.0", AS_RUN, "Runs a function"),
+    calls("fcall_ro", READONLY, fcall).docs("7.0.0", AS_RUN, "Runs a function that writes nothing"),
+    row(Scripting, "haypile-script", -7, RUNS | MAY_REPLICATE | ADMIN, run_for).docs(
+        "0.3.0",
+        AS_RUN,
+        "Runs a script for a client of another node; sent by nodes only",
+    ),
+    row(Scripting, "script", -2, 0, |ctx, args| run_subcommand(SCRIPT_SUBS, ctx, args))
+        .with_subcommands(SCRIPT_ROWS)
+        .docs("2.6.0", "Depends on the subcommand", "Manages scripts"),
+    row(Scripting, "function", -2, 0, |ctx, args| run_subcommand(FUNCTION_SUBS, ctx, args))
+        .with_subcommands(FUNCTION_ROWS)
+        .docs("7.0.0", "Depends on the subcommand", "Manages functions"),
 ];
 
 const FUNCTIONS: &str = "O(N), N: the number of functions";

@@ -1,7 +1,7 @@
 //! Commands about the whole server: time, size, databases, shutdown. Changes to tables are only requested
 //! here; the shards carry them out.
 
-use super::{is_cluster, request_about_all_keys, spec};
+use super::{is_cluster, request_about_all_keys, row};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -21,74 +21,32 @@ const AT_ONCE: &str = "O(1): what was there is erased in the background";
 // `FAST` means that a command may run before earlier ones are answered. So commands that ask other cores do
 // not have it, whatever Redis says of them (DBSIZE, SWAPDB).
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(Server, "time", 1, LOADING | STALE | FAST, "2.6.0", "O(1)", "Answers the server's clock"),
-        run: time,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-at",
-            2,
-            ADMIN,
-            "0.3.0",
-            "O(1)",
-            "Says when the commands behind it in a transaction or script have happened; sent by `haypile import` only",
-        ),
-        run: |_, _| Err(ClientError::fixed("ERR HAYPILE-AT without MULTI")),
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "dbsize",
-            1,
-            READONLY,
-            "1.0.0",
-            "O(1), O(N) where the keys are few",
-            "Answers how many keys the database has: an estimate where they are many",
-        ),
-        run: dbsize,
-    },
-    FrontCommand {
-        spec: spec(Server, "flushdb", -1, WRITE | DANGEROUS, "1.0.0", AT_ONCE, "Empties the database"),
-        run: flushdb,
-    },
-    FrontCommand {
-        spec: spec(Server, "flushall", -1, WRITE | DANGEROUS, "1.0.0", AT_ONCE, "Empties all databases"),
-        run: flushall,
-    },
-    FrontCommand {
-        spec: spec(Server, "swapdb", 3, WRITE | DANGEROUS, "4.0.0", "O(1)", "Swaps two databases"),
-        run: swapdb,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "monitor",
-            1,
-            ADMIN | NOSCRIPT | LOADING | STALE,
-            "1.0.0",
-            "O(1)",
-            "Shows every command that comes from now on",
-        ),
-        run: |_, _| Ok(Answer::Monitor),
-    },
-    FrontCommand {
-        spec: spec(Server, "shutdown", -1, END, "1.0.0", "O(1)", "Stops the server; nothing is lost"),
-        run: shutdown,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "lastsave",
-            1,
-            LOADING | STALE | FAST | DANGEROUS,
-            "1.0.0",
-            "O(1)",
-            "Answers when the last backup was made, or else when the server started",
-        ),
-        run: lastsave,
-    },
+    row(Server, "time", 1, LOADING | STALE | FAST, time).docs("2.6.0", "O(1)", "Answers the server's clock"),
+    row(Server, "haypile-at", 2, ADMIN, |_, _| Err(ClientError::fixed("ERR HAYPILE-AT without MULTI"))).docs(
+        "0.3.0",
+        "O(1)",
+        "Says when the commands behind it in a transaction or script have happened; sent by \
+         `haypile import` only",
+    ),
+    row(Server, "dbsize", 1, READONLY, dbsize).docs(
+        "1.0.0",
+        "O(1), O(N) where the keys are few",
+        "Answers how many keys the database has: an estimate where they are many",
+    ),
+    row(Server, "flushdb", -1, WRITE | DANGEROUS, flushdb).docs("1.0.0", AT_ONCE, "Empties the database"),
+    row(Server, "flushall", -1, WRITE | DANGEROUS, flushall).docs("1.0.0", AT_ONCE, "Empties all databases"),
+    row(Server, "swapdb", 3, WRITE | DANGEROUS, swapdb).docs("4.0.0", "O(1)", "Swaps two databases"),
+    row(Server, "monitor", 1, ADMIN | NOSCRIPT | LOADING | STALE, |_, _| Ok(Answer::Monitor)).docs(
+        "1.0.0",
+        "O(1)",
+        "Shows every command that comes from now on",
+    ),
+    row(Server, "shutdown", -1, END, shutdown).docs("1.0.0", "O(1)", "Stops the server; nothing is lost"),
+    row(Server, "lastsave", 1, LOADING | STALE | FAST | DANGEROUS, lastsave).docs(
+        "1.0.0",
+        "O(1)",
+        "Answers when the last backup was made, or else when the server started",
+    ),
 ];
 
 /// The current time. The turn's time has only milliseconds.

@@ -2,7 +2,7 @@
 //! the change on all nodes. So do the commands with which nodes reach each other and the registry.
 
 use super::replication::replication_request;
-use super::spec;
+use super::row;
 use crate::request::{Answer, Ctx, FrontCommand};
 use bytes::Bytes;
 use haypile_base::config::shared::normalized;
@@ -21,42 +21,21 @@ pub(super) const ONLY_NODES: ClientError =
     ClientError::fixed("NOPERM only nodes and users with all rights may send this request");
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-cluster",
-            -2,
-            OF_NODES,
-            "0.3.0",
-            "O(N) where N is the number of slots",
-            "Carries a request between the nodes of a cluster; sent by nodes only",
-        ),
-        run: cluster_request,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-registry",
-            2,
-            OF_NODES,
-            "0.3.0",
-            "O(N) where N is the number of entries",
-            "Carries a request to a node that keeps the cluster's registry; sent by nodes only",
-        ),
-        run: registry_request,
-    },
-    FrontCommand {
-        spec: spec(
-            Server,
-            "haypile-damage",
-            -2,
-            OF_NODES,
-            "0.3.0",
-            "O(N) where N is the size of the damaged slots",
-            "Carries a request about damaged data; sent by nodes, haypile scrub and haypile salvage",
-        ),
-        run: damage_request,
-    },
+    row(Server, "haypile-cluster", -2, OF_NODES, cluster_request).docs(
+        "0.3.0",
+        "O(N) where N is the number of slots",
+        "Carries a request between the nodes of a cluster; sent by nodes only",
+    ),
+    row(Server, "haypile-registry", 2, OF_NODES, registry_request).docs(
+        "0.3.0",
+        "O(N) where N is the number of entries",
+        "Carries a request to a node that keeps the cluster's registry; sent by nodes only",
+    ),
+    row(Server, "haypile-damage", -2, OF_NODES, damage_request).docs(
+        "0.3.0",
+        "O(N) where N is the size of the damaged slots",
+        "Carries a request about damaged data; sent by nodes, haypile scrub and haypile salvage",
+    ),
 ];
 
 pub(super) fn is_in_cluster(ctx: &Ctx<'_>) -> bool {

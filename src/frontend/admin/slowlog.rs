@@ -1,6 +1,6 @@
 //! SLOWLOG: which commands took long, and where.
 
-use super::{Sub, help, run_subcommand, spec, tell_all};
+use super::{Sub, help, row, run_subcommand, spec, tell_all};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
 use haypile_base::error::ClientError;
 use haypile_base::metrics::slow::{Cause, CommandLog, SlowEntry};
@@ -15,19 +15,18 @@ use haypile_engine::scheduler::messages::CoreRequest;
 const FLAGS: u32 = ADMIN | LOADING | STALE;
 const PER_ENTRY: &str = "O(N) where N is the number of entries";
 
-pub const COMMANDS: &[FrontCommand] = &[FrontCommand {
-    spec: Spec {
-        subcommands: &[
-            spec(Server, "get", -2, FLAGS, "2.2.12", PER_ENTRY, "Answers the slow log's entries"),
-            spec(Server, "len", 2, FLAGS, "2.2.12", "O(cores)", "Answers how many entries there are"),
-            spec(Server, "reset", 2, FLAGS, "2.2.12", PER_ENTRY, "Empties the slow log"),
-            spec(Server, "stages", -2, FLAGS, "7.2.0", PER_ENTRY, "Answers where slow commands were slow"),
-            spec(Server, "help", 2, LOADING | STALE, "6.2.0", "O(1)", "Prints this help"),
-        ],
-        ..spec(Server, "slowlog", -2, 0, "2.2.12", "Depends on subcommand.", "Commands about the slow log")
-    },
-    run: |ctx, args| run_subcommand(SUBS, ctx, args),
-}];
+pub const COMMANDS: &[FrontCommand] =
+    &[row(Server, "slowlog", -2, 0, |ctx, args| run_subcommand(SUBS, ctx, args))
+        .with_subcommands(SUBCOMMANDS)
+        .docs("2.2.12", "Depends on subcommand.", "Commands about the slow log")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    spec(Server, "get", -2, FLAGS, "2.2.12", PER_ENTRY, "Answers the slow log's entries"),
+    spec(Server, "len", 2, FLAGS, "2.2.12", "O(cores)", "Answers how many entries there are"),
+    spec(Server, "reset", 2, FLAGS, "2.2.12", PER_ENTRY, "Empties the slow log"),
+    spec(Server, "stages", -2, FLAGS, "7.2.0", PER_ENTRY, "Answers where slow commands were slow"),
+    spec(Server, "help", 2, LOADING | STALE, "6.2.0", "O(1)", "Prints this help"),
+];
 
 pub(super) const SUBS: &[Sub] = &[
     ("get", |ctx, args| entries(ctx, args, entry_reply)),

@@ -1,7 +1,7 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. What EXEC runs is put together in `conn`.
 
+use super::row;
 use super::shared::{ONLY_NODES, may_be_node};
-use super::spec;
 use crate::request::session::Session;
 use crate::request::transaction::{Queue, marks};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
@@ -9,84 +9,55 @@ use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_commands::command::Group::{Cluster, Transactions};
+use haypile_commands::command::Keys;
 use haypile_commands::command::flag::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, LOOKS_ONLY, MAY_REPLICATE, NO_MULTI, NOSCRIPT, RUNS_IN_MULTI,
     SKIP_MONITOR, STALE,
 };
-use haypile_commands::command::{Keys, Spec};
 use haypile_commands::program::block::{Mark, WatchedKey};
 use haypile_engine::scheduler::messages::CoreRequest;
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 
 pub const COMMANDS: &[FrontCommand] = &[
-    FrontCommand {
-        spec: spec(
-            Transactions,
-            "multi",
-            1,
-            FLAGS | RUNS_IN_MULTI,
-            "1.2.0",
-            "O(1)",
-            "Begins a transaction: commands are queued until EXEC",
+    row(Transactions, "multi", 1, FLAGS | RUNS_IN_MULTI, multi).docs(
+        "1.2.0",
+        "O(1)",
+        "Begins a transaction: commands are queued until EXEC",
+    ),
+    row(
+        Transactions,
+        "exec",
+        1,
+        NOSCRIPT | LOADING | STALE | SKIP_MONITOR | RUNS_IN_MULTI | LOOKS_ONLY | MAY_REPLICATE,
+        exec,
+    )
+    .docs("1.2.0", "Depends on the queued commands", "Runs all queued commands as one"),
+    row(Transactions, "discard", 1, FLAGS | RUNS_IN_MULTI, discard).docs(
+        "2.0.0",
+        "O(N), N: the number of queued commands",
+        "Ends a transaction without running it",
+    ),
+    row(Transactions, "watch", -2, FLAGS | RUNS_IN_MULTI, watch)
+        .with_keys(Keys::Span { first: 1, last: -1, step: 1 })
+        .docs(
+            "2.2.0",
+            "O(1) for each key",
+            "Makes the next EXEC run only if these keys have not changed until then",
         ),
-        run: multi,
-    },
-    FrontCommand {
-        spec: spec(
-            Transactions,
-            "exec",
-            1,
-            NOSCRIPT | LOADING | STALE | SKIP_MONITOR | RUNS_IN_MULTI | LOOKS_ONLY | MAY_REPLICATE,
-            "1.2.0",
-            "Depends on the queued commands",
-            "Runs all queued commands as one",
-        ),
-        run: exec,
-    },
-    FrontCommand {
-        spec: spec(
-            Transactions,
-            "discard",
-            1,
-            FLAGS | RUNS_IN_MULTI,
-            "2.0.0",
-            "O(N), N: the number of queued commands",
-            "Ends a transaction without running it",
-        ),
-        run: discard,
-    },
-    FrontCommand {
-        spec: Spec {
-            keys: Keys::Span { first: 1, last: -1, step: 1 },
-            ..spec(
-                Transactions,
-                "watch",
-                -2,
-                FLAGS | RUNS_IN_MULTI,
-                "2.2.0",
-                "O(1) for each key",
-                "Makes the next EXEC run only if these keys have not changed until then",
-            )
-        },
-        run: watch,
-    },
-    FrontCommand {
-        spec: spec(Transactions, "unwatch", 1, FLAGS, "2.2.0", "O(1)", "Forgets all watched keys"),
-        run: unwatch,
-    },
-    FrontCommand {
-        spec: spec(
-            Cluster,
-            "haypile-transaction",
-            2,
-            ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE | ALLOW_BUSY | SKIP_MONITOR,
-            "0.2.0",
-            "O(N) in the length of the argument",
-            "Carries the messages of transactions over several nodes; sent by nodes only",
-        ),
-        run: distributed,
-    },
+    row(Transactions, "unwatch", 1, FLAGS, unwatch).docs("2.2.0", "O(1)", "Forgets all watched keys"),
+    row(
+        Cluster,
+        "haypile-transaction",
+        2,
+        ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE | ALLOW_BUSY | SKIP_MONITOR,
+        distributed,
+    )
+    .docs(
+        "0.2.0",
+        "O(N) in the length of the argument",
+        "Carries the messages of transactions over several nodes; sent by nodes only",
+    ),
 ];
 
 fn distributed(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {

@@ -27,7 +27,7 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CoreId, SlotHash};
-use haypile_commands::command::{KeyCommand, Keys, Spec};
+use haypile_commands::command::{KeyCommand, Spec};
 use haypile_commands::program::script::Kind;
 use haypile_commands::pubsub::Change;
 use haypile_commands::pubsub::other_nodes::Subscribers;
@@ -140,13 +140,6 @@ pub type FrontHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Result<Answer, ClientErro
 pub struct FrontCommand {
     pub spec: Spec,
     pub run: FrontHandler,
-}
-
-impl FrontCommand {
-    /// The same command, with its first argument for a key.
-    pub(crate) const fn with_key(self) -> FrontCommand {
-        FrontCommand { spec: Spec { keys: Keys::Span { first: 1, last: 1, step: 1 }, ..self.spec }, ..self }
-    }
 }
 
 /// A command and the kind of its handler: on keys of a shard, or about the connection or server.
