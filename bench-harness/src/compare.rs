@@ -5,7 +5,7 @@ use crate::options::{Compare, Load};
 use crate::outcome::{Compared, Ratio, Side, Turn, curve, title};
 use crate::process::{self, Used};
 use crate::run::{self, Measured, NamedRun};
-use crate::server::{self, Unusable};
+use crate::server;
 use crate::workload::{self, Workload};
 use dial::access::{Access, Server};
 use std::time::Duration;
@@ -37,21 +37,13 @@ impl Endpoint {
 pub fn compare(
     options: &Compare,
     mut shown: impl FnMut(&Compared),
-) -> Result<(Vec<Compared>, Vec<NamedRun>), Unusable> {
+) -> Result<(Vec<Compared>, Vec<NamedRun>), String> {
     let endpoints: Vec<Endpoint> =
         options.endpoints.iter().map(|text| endpoint(text, options)).collect::<Result<_, _>>()?;
     let (mut tests, mut runs) = (Vec::new(), Vec::new());
     for (test, rate) in tests_and_rates(options) {
-        let mut sides: Vec<Side> = endpoints
-            .iter()
-            .map(|e| Side {
-                endpoint: e.name.clone(),
-                turns: Vec::new(),
-                curve: Vec::new(),
-                cpu_ratio: None,
-                throughput_ratio: None,
-            })
-            .collect();
+        let mut sides: Vec<Side> =
+            endpoints.iter().map(|e| Side { endpoint: e.name.clone(), ..Side::default() }).collect();
         let mut latencies: Vec<_> = endpoints.iter().map(|_| exact()).collect();
         for round in 0..options.rounds.max(1) {
             // The order alternates, so that a slow drift of the machine affects all servers alike.
@@ -100,12 +92,11 @@ fn tests_and_rates(options: &Compare) -> Vec<(String, Option<f64>)> {
     tests.iter().flat_map(|test| rates.iter().map(|rate| (test.clone(), *rate))).collect()
 }
 
-fn work(Compare { command, load, .. }: &Compare, test: &str) -> Result<Workload, Unusable> {
-    let work = match command.is_empty() {
+fn work(Compare { command, load, .. }: &Compare, test: &str) -> Result<Workload, String> {
+    match command.is_empty() {
         true => workload::named(test, load.digits(), load.write_percent),
         false => workload::own(command, load.digits()),
-    };
-    work.map_err(Unusable)
+    }
 }
 
 /// Waits for the servers' background work. One's compactions would otherwise be part of the next one's latency.
@@ -134,7 +125,7 @@ fn turn(
     work: Workload,
     load: &Load,
     quiet: bool,
-) -> Result<(Turn, Measured), Unusable> {
+) -> Result<(Turn, Measured), String> {
     let known = || -> f64 {
         // CPU used by the other servers is not foreign either. The same server may be listed twice.
         let mut pids: Vec<u32> =
@@ -161,9 +152,9 @@ fn turn(
     Ok((turn, measured))
 }
 
-fn endpoint(text: &str, options: &Compare) -> Result<Endpoint, Unusable> {
+fn endpoint(text: &str, options: &Compare) -> Result<Endpoint, String> {
     let (name, target, pid) = parts(text, &options.access)
-        .map_err(|why| Unusable(format!("'{text}' is not name=host:port or name=host:port@pid: {why}")))?;
+        .map_err(|why| format!("'{text}' is not name=host:port or name=host:port@pid: {why}"))?;
     let pids = match pid {
         Some(pid) => vec![pid],
         None => server::process_ids(&target, &options.load)?,

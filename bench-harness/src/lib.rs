@@ -72,7 +72,7 @@ fn load(options: &Options, command: String) -> Result<bool, String> {
     println!("{}", show::head());
     let mut runs = Vec::new();
     for work in works {
-        let measured = run::run(work, target, load, !output.quiet, || ()).map_err(|why| why.to_string())?;
+        let measured = run::run(work, target, load, !output.quiet, || ())?;
         println!("{}", show::lines(&measured.outcome));
         runs.push((measured.outcome.test.clone(), measured));
     }
@@ -91,8 +91,7 @@ fn compare_servers(options: &Compare, command: String) -> Result<bool, String> {
         return Ok(true);
     }
     check_output(&options.output)?;
-    let (tests, runs) = compare::compare(options, |test| print!("{}", show::comparison(test)))
-        .map_err(|why| why.to_string())?;
+    let (tests, runs) = compare::compare(options, |test| print!("{}", show::comparison(test)))?;
     let right = tests
         .iter()
         .flat_map(|test| &test.sides)

@@ -136,7 +136,7 @@ pub struct Ratio {
 }
 
 /// One server in one test of a comparison.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Side {
     /// Name of the server.
     pub endpoint: String,

@@ -52,7 +52,7 @@ pub fn picture(results: &Results) -> Result<String, Failed> {
 
 /// For each test: p50 and p99 against the rate, and p99 over time at the highest rate.
 fn rate_plots(tests: &[Compared]) -> Result<Vec<String>, Failed> {
-    let (mut plots, ms) = (Vec::new(), |us: u64| (us as f64 / 1000.0).max(0.001));
+    let mut plots = Vec::new();
     let has_several = tests.iter().any(|of| of.test != tests[0].test);
     for test in tests.chunk_by(|a, b| a.test == b.test) {
         let name = if has_several { format!("{}: ", test[0].test) } else { String::new() };
@@ -70,7 +70,7 @@ fn rate_plots(tests: &[Compared]) -> Result<Vec<String>, Failed> {
             })?);
         }
         let lines = lines_of_servers(&[highest], |_, side| {
-            let seconds = joined(side.turns.iter().map(|turn| &turn.outcome));
+            let seconds = joined(side);
             seconds
                 .iter()
                 .filter(|of| of.operations > 0)
@@ -126,13 +126,7 @@ pub fn page(results: &Results) -> Result<String, Failed> {
                 let sides: Vec<_> = test
                     .sides
                     .iter()
-                    .map(|side| {
-                        (
-                            side.endpoint.clone(),
-                            &side.curve,
-                            joined(side.turns.iter().map(|turn| &turn.outcome)),
-                        )
-                    })
+                    .map(|side| (side.endpoint.clone(), &side.curve, joined(side)))
                     .collect();
                 plots(&mut html, &sides)?;
             }
@@ -157,17 +151,13 @@ fn table(html: &mut String, test: &str, columns: &[&str], rows: &[Row]) {
     }
 }
 
-/// Joins the seconds of several runs to one series.
-fn joined<'a>(outcomes: impl Iterator<Item = &'a Outcome>) -> Vec<SecondOutcome> {
+/// Joins the seconds of a server's runs to one series.
+fn joined(side: &Side) -> Vec<SecondOutcome> {
     let mut all: Vec<SecondOutcome> = Vec::new();
-    for outcome in outcomes {
+    for turn in &side.turns {
         let from = all.last().map_or(0, |last| last.second + 1);
-        all.extend(
-            outcome
-                .series
-                .iter()
-                .map(|second| SecondOutcome { second: second.second + from, ..second.clone() }),
-        );
+        let seconds = turn.outcome.series.iter();
+        all.extend(seconds.map(|second| SecondOutcome { second: second.second + from, ..second.clone() }));
     }
     all
 }
@@ -176,11 +166,7 @@ fn plots(html: &mut String, sides: &[(String, &Curve, Vec<SecondOutcome>)]) -> R
     let nines = |quantile: f64| -(1.0 - quantile).log10();
     let curves = sides.iter().map(|(name, curve, _)| Line {
         name: name.clone(),
-        points: curve
-            .iter()
-            .filter(|(q, _)| *q < 1.0)
-            .map(|&(q, us)| (nines(q), (us as f64 / 1000.0).max(0.001)))
-            .collect(),
+        points: curve.iter().filter(|(q, _)| *q < 1.0).map(|&(q, us)| (nines(q), ms(us))).collect(),
     });
     let percent = |nines: &f64| {
         let text = format!("{:.4}", (1.0 - 10_f64.powf(-nines)) * 100.0);
@@ -199,9 +185,14 @@ fn plots(html: &mut String, sides: &[(String, &Curve, Vec<SecondOutcome>)]) -> R
         &over_time(|second| second.operations as f64 / second.length_s),
         &seconds,
     )?);
-    let p99 = over_time(|second| (second.latency.p99_us as f64 / 1000.0).max(0.001));
+    let p99 = over_time(|second| ms(second.latency.p99_us));
     html.push_str(&latency_plot("p99 by second", &p99, &seconds)?);
     Ok(())
+}
+
+/// Never 0, which a logarithmic scale cannot show.
+fn ms(us: u64) -> f64 {
+    (us as f64 / 1000.0).max(0.001)
 }
 
 fn bounds(lines: &[Line]) -> ((f64, f64), (f64, f64)) {

@@ -6,7 +6,7 @@ use crate::measure::{Second, Tally, coarse, exact};
 use crate::options::Load;
 use crate::outcome::{Latency, OperationOutcome, Outcome, SecondOutcome, curve};
 use crate::process;
-use crate::server::{self, Node, Unusable};
+use crate::server::{self, Node};
 use crate::template::Filling;
 use crate::worker::{self, Shared, Worker};
 use crate::workload::Workload;
@@ -66,10 +66,10 @@ pub fn run(
     load: &Load,
     progress: bool,
     warmed_up: impl FnOnce(),
-) -> Result<Measured, Unusable> {
+) -> Result<Measured, String> {
     if workload.every_key_once && load.cluster {
         let why = "'load' asks for every key once, which with --cluster no connection could: fill with 'set'";
-        return Err(Unusable(why.to_owned()));
+        return Err(why.to_owned());
     }
     let names = 10_u64.checked_pow(load.digits() as u32).filter(|names| *names < load.keyspace);
     if let Some(names) = names {
@@ -86,7 +86,7 @@ pub fn run(
 }
 
 /// Connects to the server and starts the threads.
-fn start(workload: Workload, target: &Server, load: &Load) -> Result<Running, Unusable> {
+fn start(workload: Workload, target: &Server, load: &Load) -> Result<Running, String> {
     let nodes = server::nodes(target, load)?;
     let threads = load.threads.min(load.connections);
     let mut rng = SmallRng::seed_from_u64(load.seed);
@@ -139,7 +139,7 @@ fn collect(
     endpoint: &str,
     progress: bool,
     warmed_up: impl FnOnce(),
-) -> Result<Counted, Unusable> {
+) -> Result<Counted, String> {
     let Running { shared, workers, seconds, .. } = running;
     // Threads report no second during the warm-up, unless the run ends in it.
     let first = seconds.recv_timeout(shared.warm_up.saturating_sub(shared.started.elapsed())).ok();
@@ -149,8 +149,8 @@ fn collect(
     let ended = shared.started.elapsed();
     let mut tallies = Vec::new();
     for worker in workers {
-        let tally = worker.join().map_err(|_| Unusable("a thread of the load panicked".to_owned()))?;
-        tallies.push(tally.map_err(|error| Unusable(format!("a connection to {endpoint} failed: {error}")))?);
+        let tally = worker.join().map_err(|_| "a thread of the load panicked".to_owned())?;
+        tallies.push(tally.map_err(|error| format!("a connection to {endpoint} failed: {error}"))?);
     }
     let length_s = ended.saturating_sub(shared.warm_up).as_secs_f64();
     Ok(Counted { tallies, seconds, length_s, cpu_s: own_cpu_s() - cpu_before })
@@ -197,7 +197,7 @@ fn own_cpu_s() -> f64 {
     process::used(std::process::id()).map_or(0.0, |used| used.cpu_s)
 }
 
-fn connect_all(nodes: &[Node], load: &Load) -> Result<Vec<Connection>, Unusable> {
+fn connect_all(nodes: &[Node], load: &Load) -> Result<Vec<Connection>, String> {
     (0..load.connections as usize)
         .map(|number| {
             let node = &nodes[number % nodes.len()];

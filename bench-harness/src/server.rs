@@ -15,16 +15,6 @@ use std::time::Duration;
 /// Maximum time to wait for the reply to a set-up command.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a server could not be used.
-#[derive(Debug)]
-pub struct Unusable(pub String);
-
-impl fmt::Display for Unusable {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str(&self.0)
-    }
-}
-
 /// A node and the cluster slots that it serves.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -37,12 +27,12 @@ pub struct Node {
 ///
 /// # Errors
 /// The connection fails, or the server refuses a set-up command.
-pub fn connect(server: &Server, load: &Load) -> Result<Stream, Unusable> {
+pub fn connect(server: &Server, load: &Load) -> Result<Stream, String> {
     let connected = server.connect().and_then(|stream| {
         stream.tcp().set_read_timeout(Some(SETUP_TIMEOUT))?;
         Ok(stream)
     });
-    let mut stream = connected.map_err(|why| Unusable(format!("no connection to {server}: {why}")))?;
+    let mut stream = connected.map_err(|why| format!("no connection to {server}: {why}"))?;
     if load.resp3 {
         ask(&mut stream, &["HELLO", "3"])?;
     }
@@ -56,8 +46,8 @@ pub fn connect(server: &Server, load: &Load) -> Result<Stream, Unusable> {
 ///
 /// # Errors
 /// The reply is an error or no valid RESP, or none comes.
-pub fn ask(stream: &mut Stream, words: &[&str]) -> Result<Vec<u8>, Unusable> {
-    let failed = |why: &dyn fmt::Display| Unusable(format!("{} is answered with: {why}", words[0]));
+pub fn ask(stream: &mut Stream, words: &[&str]) -> Result<Vec<u8>, String> {
+    let failed = |why: &dyn fmt::Display| format!("{} is answered with: {why}", words[0]);
     let mut request = Vec::new();
     encode(words, &mut request);
     stream.write_all(&request).map_err(|error| failed(&error))?;
@@ -83,13 +73,13 @@ pub fn ask(stream: &mut Stream, words: &[&str]) -> Result<Vec<u8>, Unusable> {
 ///
 /// # Errors
 /// The target cannot be reached, or has no cluster.
-pub fn nodes(target: &Server, load: &Load) -> Result<Vec<Node>, Unusable> {
+pub fn nodes(target: &Server, load: &Load) -> Result<Vec<Node>, String> {
     if !load.cluster {
         return Ok(vec![Node { server: target.clone(), slots: Vec::new() }]);
     }
     let mut stream = connect(target, load)?;
     let reply = ask(&mut stream, &["CLUSTER", "SLOTS"])?;
-    cluster_nodes(&reply, target).ok_or_else(|| Unusable(format!("{target} names no nodes of a cluster")))
+    cluster_nodes(&reply, target).ok_or_else(|| format!("{target} names no nodes of a cluster"))
 }
 
 /// Parses the reply to CLUSTER SLOTS. The first node of each range is its primary.
@@ -122,7 +112,7 @@ fn cluster_nodes(reply: &[u8], asked: &Server) -> Option<Vec<Node>> {
 ///
 /// # Errors
 /// As `nodes`.
-pub fn process_ids(target: &Server, load: &Load) -> Result<Vec<u32>, Unusable> {
+pub fn process_ids(target: &Server, load: &Load) -> Result<Vec<u32>, String> {
     let pids = nodes(target, load)?.iter().map(|node| process_id(&node.server, load)).collect::<Option<_>>();
     let mut pids: Vec<u32> = pids.unwrap_or_default();
     pids.sort_unstable();

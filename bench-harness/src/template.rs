@@ -224,15 +224,9 @@ fn until(accepts: &dyn Fn(u64) -> bool, mut draw: impl FnMut() -> u64) -> u64 {
 
 /// Appends a number with exactly `digits` digits, as in the names of keys.
 pub fn write_digits(out: &mut Vec<u8>, number: u64, digits: usize) {
-    const ZEROS: [u8; 32] = [b'0'; 32];
     let mut buffer = itoa::Buffer::new();
     let text = buffer.format(number).as_bytes();
-    let mut missing = digits.saturating_sub(text.len());
-    while missing > 0 {
-        let now = missing.min(ZEROS.len());
-        out.extend_from_slice(&ZEROS[..now]);
-        missing -= now;
-    }
+    out.resize(out.len() + digits.saturating_sub(text.len()), b'0');
     out.extend_from_slice(&text[text.len().saturating_sub(digits)..]);
 }
 

@@ -216,13 +216,11 @@ impl Running {
     }
 
     fn send_batch(&mut self, number: usize, count: u32, now_ns: u64) -> io::Result<()> {
-        match count {
-            0 => Ok(()),
-            count => {
-                self.put(number, count, now_ns);
-                self.worker.connections[number].flush()
-            }
+        if count == 0 {
+            return Ok(());
         }
+        self.put(number, count, now_ns);
+        self.worker.connections[number].flush()
     }
 
     /// Open loop: a batch is due every `interval`, whether earlier ones are answered or not.
@@ -249,8 +247,7 @@ impl Running {
                 match self.take_batch(due_ns - first_ns) {
                     0 => ended_ns = Some(now_ns),
                     count => {
-                        self.put(number, count, due_ns);
-                        self.worker.connections[number].flush()?;
+                        self.send_batch(number, count, due_ns)?;
                         due_ns += interval_ns;
                     }
                 }
