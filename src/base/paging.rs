@@ -2,8 +2,9 @@
 //! such release may need its data. This is the same for all threads of the process.
 
 use crate::config::SortedSetPages;
+use crate::util::locked;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// An empty file in the data directory: see `Conditions::has_file`.
 pub const FILE: &str = "sorted-set-pages";
@@ -70,7 +71,7 @@ pub fn now() -> Paging {
 
 /// Reads or changes the conditions.
 pub fn with_conditions<T>(work: impl FnOnce(&mut Conditions) -> T) -> T {
-    let mut conditions = CONDITIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut conditions = locked(&CONDITIONS);
     let result = work(&mut conditions);
     PAGING.store(conditions.paging() as u8, Relaxed);
     result

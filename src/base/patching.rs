@@ -4,8 +4,9 @@
 //! Each node decides for its own logs: a replica applies the patches of its primary anyway, and can log the results.
 
 use crate::config::BinlogPatches;
+use crate::util::locked;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// An empty file in the data directory: see `Conditions::has_file`.
 pub const FILE: &str = "binlog-patches";
@@ -46,7 +47,7 @@ pub fn set_all_nodes_read_prepared(all_do: bool) {
 
 /// Reads or changes the conditions.
 pub fn with_conditions<T>(work: impl FnOnce(&mut Conditions) -> T) -> T {
-    let mut conditions = CONDITIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut conditions = locked(&CONDITIONS);
     let result = work(&mut conditions);
     IS_ON.store(conditions.is_willing() && conditions.readers == 0, Relaxed);
     result

@@ -3,6 +3,7 @@
 //! The error texts are those of Redis 7's CONFIG SET. This module knows no parameter by name.
 
 use crate::keyevent::Classes;
+use crate::resp::number::parse_i64;
 use crate::util::secret::Hashed;
 use std::fmt;
 use std::net::IpAddr;
@@ -47,25 +48,18 @@ impl Kind {
     }
 
     pub(super) fn number(&self, text: &str) -> Result<i64, String> {
-        let (number, min, max) = match *self {
-            Kind::Integer { min, max } => (integer(text), min, max),
-            Kind::Bytes { min, max } => (bytes(text), min, max),
+        const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
+        let (number, min, max, wrong) = match *self {
+            Kind::Integer { min, max } => (parse_i64(text.as_bytes()), min, max, NO_INTEGER),
+            Kind::Bytes { min, max } => (bytes(text), min, max, "argument must be a memory value"),
             _ => unreachable!("only numeric rows have numeric fields"),
         };
-        let number = number.ok_or_else(|| match self {
-            Kind::Bytes { .. } => "argument must be a memory value".to_owned(),
-            _ => "argument couldn't be parsed into an integer".to_owned(),
-        })?;
+        let number = number.ok_or(wrong)?;
         if (min..=max).contains(&number) {
             return Ok(number);
         }
         Err(format!("argument must be between {min} and {max} inclusive"))
     }
-}
-
-/// Decimal digits in their shortest form, as Redis wants them.
-fn integer(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|number: &i64| number.to_string() == text)
 }
 
 /// Redis's sizes (`k` is 1000, `kb` 1024, and so on), and `KiB`, `MiB`, `GiB`, `TiB`.
@@ -622,6 +616,7 @@ mod tests {
 
     #[test]
     fn integers_are_strict_as_in_redis() {
+        let integer = |text: &str| Kind::Integer { min: i64::MIN, max: i64::MAX }.number(text).ok();
         for text in ["+5", "05", " 3", "0x10", "1.5", "", "-0", "9999999999999999999999"] {
             assert_eq!(integer(text), None, "{text:?}");
         }

@@ -5,8 +5,7 @@
 
 use super::encode::{self, Protocol};
 use super::logged::LoggedArgs;
-use super::reply::Reply;
-use super::reply::{LongReply, Shape};
+use super::reply::{LongReply, Reply, Shape};
 use crate::limits;
 use crossbeam_channel::{Sender, TryRecvError, bounded};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

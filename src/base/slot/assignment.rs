@@ -129,11 +129,7 @@ impl Assignment {
 
     /// The slots whose role satisfies `wanted`.
     pub fn with(&self, wanted: impl Fn(&Role) -> bool) -> TableSlots {
-        let mut tables = TableSlots::new();
-        for (table, slot, _) in self.iter().filter(|(.., role)| wanted(role)) {
-            tables.entry(table).or_default().insert(slot);
-        }
-        tables
+        set::of(self.iter().filter(|(.., role)| wanted(role)).map(|(table, slot, _)| (table, slot)))
     }
 
     /// The slots whose data is here.
@@ -194,29 +190,17 @@ impl Assignment {
 
     /// The text of the file.
     pub fn to_toml(&self) -> String {
-        let kept = |table: TableId, roles: &[Role]| {
-            let mut kept = StoredTable { id: table.0, slots: roles.len() as u16, ..StoredTable::default() };
-            let mut primary = SlotSet::new();
-            let (mut follows, mut moved, mut leaving) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-            for (slot, role) in roles.iter().enumerate() {
-                let slot = Slot(slot as u16);
-                match role {
-                    Role::Absent => {}
-                    Role::Primary => drop(primary.insert(slot)),
-                    Role::Follows(peer) => note(&mut follows, peer, slot),
-                    Role::Moved(peer) => note(&mut moved, peer, slot),
-                    Role::Leaving(peer) => note(&mut leaving, peer, slot),
-                }
-            }
-            kept.primary = set::shown(&primary);
-            (kept.follows, kept.moved) = (by_peer(follows), by_peer(moved));
-            kept.leaving = by_peer(leaving);
-            kept
-        };
-        let kept = AssignmentFile {
-            format: FORMAT,
-            table: self.0.iter().map(|(table, roles)| kept(*table, roles)).collect(),
-        };
+        let (primary, follows, leaving) = (self.own(), self.replicated(), self.leaving());
+        let moved = self.by_peer(|role| if let Role::Moved(peer) = role { Some(peer) } else { None });
+        let tables = self.0.iter().map(|(table, roles)| StoredTable {
+            id: table.0,
+            slots: roles.len() as u16,
+            primary: primary.get(table).map(set::shown).unwrap_or_default(),
+            follows: stored_peers(&follows, *table),
+            moved: stored_peers(&moved, *table),
+            leaving: stored_peers(&leaving, *table),
+        });
+        let kept = AssignmentFile { format: FORMAT, table: tables.collect() };
         toml::to_string(&kept).expect("plain tables can be written")
     }
 
@@ -260,16 +244,10 @@ impl Assignment {
     }
 }
 
-fn note(peers: &mut BTreeMap<Arc<Peer>, SlotSet>, peer: &Arc<Peer>, slot: Slot) {
-    peers.entry(peer.clone()).or_default().insert(slot);
-}
-
-fn by_peer(peers: BTreeMap<Arc<Peer>, SlotSet>) -> Vec<StoredPeer> {
-    let kept = |(peer, slots): (Arc<Peer>, SlotSet)| StoredPeer {
-        peer: peer.to_string(),
-        slots: set::shown(&slots),
-    };
-    peers.into_iter().map(kept).collect()
+/// The peers that have slots of this table.
+fn stored_peers(peers: &BTreeMap<Arc<Peer>, TableSlots>, table: TableId) -> Vec<StoredPeer> {
+    let of_table = peers.iter().filter_map(|(peer, tables)| Some((peer, tables.get(&table)?)));
+    of_table.map(|(peer, slots)| StoredPeer { peer: peer.to_string(), slots: set::shown(slots) }).collect()
 }
 
 /// Version of the file; others are refused.
@@ -283,7 +261,7 @@ struct AssignmentFile {
     table: Vec<StoredTable>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoredTable {
     id: u32,

@@ -1,9 +1,10 @@
 //! A value that one thread sets now and then, and that others read for every command. Each reader keeps a copy, and
 //! takes the lock only when the value has changed.
 
+use super::locked;
 use std::cell::RefCell;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Default)]
 pub struct Latest<T> {
@@ -13,7 +14,7 @@ pub struct Latest<T> {
 
 impl<T: Clone + PartialEq> Latest<T> {
     pub fn set(&self, value: T) {
-        let mut latest = self.lock();
+        let mut latest = locked(&self.value);
         if *latest != value || self.version() == 0 {
             *latest = value;
             self.version.fetch_add(1, Ordering::Release);
@@ -27,11 +28,7 @@ impl<T: Clone + PartialEq> Latest<T> {
 
     /// Takes the lock. Commands use a `LatestCopy`.
     pub fn get(&self) -> T {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.value.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.value).clone()
     }
 }
 
@@ -60,7 +57,7 @@ mod tests {
         for value in [0, 7, 7, 0] {
             latest.set(value);
             assert_eq!(copy.get(&latest, Some), Some(value));
-            let _held = latest.lock();
+            let _held = locked(&latest.value);
             assert_eq!(copy.get(&latest, Some), Some(value));
         }
     }

@@ -121,10 +121,8 @@ impl Notation {
 
 /// Parses an exponent. Saturates far outside the range of all formats.
 pub(super) fn parse_exponent(text: &[u8]) -> Option<i64> {
-    let (sign, digits) = match text {
-        [b'-', digits @ ..] => (-1, digits),
-        [b'+', digits @ ..] | digits => (1, digits),
-    };
+    let (negative, digits) = split_sign(text);
+    let sign = if negative { -1 } else { 1 };
     let add = |value: i64, digit: &u8| {
         digit.is_ascii_digit().then(|| (value * 10 + i64::from(digit - b'0')).min(1_000_000))
     };
