@@ -102,7 +102,7 @@ pub(super) const SUBS: &[Sub] = &[
     ("help", help),
 ];
 
-const DISABLED: ClientError = ClientError::fixed("ERR This instance has cluster support disabled");
+pub(super) const DISABLED: ClientError = ClientError::fixed("ERR This instance has cluster support disabled");
 
 fn cluster(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     enabled(ctx)?;

@@ -56,7 +56,7 @@ pub(super) const SUBS: &[Sub] = &[
 
 fn command(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     match args.len() {
-        1 => Ok(Reply::Array(specs().into_iter().map(|spec| entry(&Named::top(spec))).collect()).into()),
+        1 => info(ctx, args),
         _ => run_subcommand(SUBS, ctx, args),
     }
 }
@@ -131,7 +131,7 @@ fn list(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 fn info(_: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     let entries = match args.len() {
-        2 => specs().into_iter().map(|spec| entry(&Named::top(spec))).collect(),
+        ..=2 => specs().into_iter().map(|spec| entry(&Named::top(spec))).collect(),
         _ => args.iter(2).map(|name| Named::find(name).map_or(Reply::Nil, |named| entry(&named))).collect(),
     };
     Ok(Reply::Array(entries).into())

@@ -9,6 +9,7 @@ use haypile_base::config::{self, ChannelRights, UserLines};
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
+use haypile_base::user_names::LIMITED;
 use haypile_base::util::secret::Hashed;
 use haypile_commands::acl::{User, Users, log, users};
 use haypile_commands::change::Change;
@@ -57,12 +58,8 @@ fn saved_users(config: &config::Config) -> UserLines {
     let users = users::now();
     let mut usual = Users::default();
     let limited = usual.add_limited(config.userpass.as_bytes(), &config.userblacklist);
-    let limited = limited
-        .ok()
-        .and_then(|()| usual.named(haypile_base::user_names::LIMITED))
-        .map(|user| user.describe());
-    let is_usual =
-        |user: &User| user.name == haypile_base::user_names::LIMITED && Some(user.describe()) == limited;
+    let limited = limited.ok().and_then(|()| usual.named(LIMITED)).map(|user| user.describe());
+    let is_usual = |user: &User| user.name == LIMITED && Some(user.describe()) == limited;
     let kept = users.beside_password().filter(|user| !is_usual(user));
     let line = |user: &Arc<User>| [&user.name[..], b" ", &user.describe()].concat();
     UserLines::new(kept.map(|user| String::from_utf8_lossy(&line(user)).into_owned()).collect())
@@ -136,12 +133,9 @@ pub(crate) fn change(node: &Node, pairs: &[(&[u8], &[u8])]) -> Result<(), Client
     // Certificates are reloaded even if no value has changed, since the files may have. This blocks the core
     // on the disk, as `rewrite` does.
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_about_tls(name)) {
-        let refused = |why: String| {
-            config::failed(
-                &String::from_utf8_lossy(name),
-                &format!("Unable to update TLS configuration: {why}"),
-            )
-        };
+        let name = String::from_utf8_lossy(name);
+        let refused =
+            |why: String| config::failed(&name, &format!("Unable to update TLS configuration: {why}"));
         node.tls.load(&next).map_err(refused)?;
     }
     if let Some(published) = node.published.as_ref().filter(|_| named.contains(&"data_dirs")) {

@@ -12,6 +12,7 @@ use haypile_base::resp::encode::Protocol;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
+use haypile_base::user_names::{DEFAULT, LIMITED};
 use haypile_base::util::quoted;
 use haypile_commands::acl::users;
 use haypile_commands::command::Group::Connection;
@@ -141,18 +142,14 @@ fn auth(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
 
 fn log_in_without_name(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<(), ClientError> {
     let is_open = users::now().default_user().no_password;
-    if !is_open && try_log_in(ctx, haypile_base::user_names::DEFAULT, args.get(1)) {
+    if !is_open && try_log_in(ctx, DEFAULT, args.get(1)) {
         return Ok(());
     }
     // As in Pika, the password tells which of two users this is.
-    if ctx.node.config.userpass.is_set() && try_log_in(ctx, haypile_base::user_names::LIMITED, args.get(1)) {
+    if ctx.node.config.userpass.is_set() && try_log_in(ctx, LIMITED, args.get(1)) {
         return Ok(());
     }
-    if is_open {
-        Err(NO_PASSWORD_SET)
-    } else {
-        log_in(ctx, haypile_base::user_names::DEFAULT, args.get(1), args)
-    }
+    if is_open { Err(NO_PASSWORD_SET) } else { log_in(ctx, DEFAULT, args.get(1), args) }
 }
 
 /// Gives the session the rights of a user, if the password is right.
@@ -177,54 +174,33 @@ fn try_log_in(ctx: &mut Ctx<'_>, user: &[u8], password: &[u8]) -> bool {
 }
 
 fn hello(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let wanted = Wanted::parse(args)?;
-    if let Some((user, given)) = wanted.login {
-        log_in(ctx, user, given, args)?;
+    let protocol = args.iter(1).next().map_or(Ok(ctx.session.protocol), protocol)?;
+    let (mut login, mut name, mut at) = (None, None, 2);
+    while at < args.len() {
+        let more = args.len() - at - 1;
+        if args.is(at, "AUTH") && more >= 2 {
+            login = Some((args.get(at + 1), args.get(at + 2)));
+            at += 3;
+        } else if args.is(at, "SETNAME") && more >= 1 {
+            client::check_name(args.get(at + 1))?;
+            name = Some(args.get(at + 1));
+            at += 2;
+        } else {
+            let option = quoted(args.get(at));
+            return Err(ClientError::new(format!("ERR Syntax error in HELLO option '{option}'")));
+        }
+    }
+    if let Some((user, password)) = login {
+        log_in(ctx, user, password, args)?;
     }
     if !ctx.session.authenticated && users::must_log_in() {
         return Err(HELLO_NOAUTH);
     }
-    if let Some(name) = wanted.name {
+    if let Some(name) = name {
         ctx.session.name = Bytes::copy_from_slice(name);
     }
-    if let Some(protocol) = wanted.protocol {
-        ctx.session.protocol = protocol;
-    }
+    ctx.session.protocol = protocol;
     Ok(greeting(ctx).into())
-}
-
-/// The options of HELLO.
-#[derive(Default)]
-struct Wanted<'a> {
-    protocol: Option<Protocol>,
-    login: Option<(&'a [u8], &'a [u8])>,
-    name: Option<&'a [u8]>,
-}
-
-impl<'a> Wanted<'a> {
-    fn parse(args: &Args<'a>) -> Result<Wanted<'a>, ClientError> {
-        let mut wanted = Wanted::default();
-        if args.len() == 1 {
-            return Ok(wanted);
-        }
-        wanted.protocol = Some(protocol(args.get(1))?);
-        let mut at = 2;
-        while at < args.len() {
-            let more = args.len() - at - 1;
-            if args.is(at, "AUTH") && more >= 2 {
-                wanted.login = Some((args.get(at + 1), args.get(at + 2)));
-                at += 3;
-            } else if args.is(at, "SETNAME") && more >= 1 {
-                client::check_name(args.get(at + 1))?;
-                wanted.name = Some(args.get(at + 1));
-                at += 2;
-            } else {
-                let option = quoted(args.get(at));
-                return Err(ClientError::new(format!("ERR Syntax error in HELLO option '{option}'")));
-            }
-        }
-        Ok(wanted)
-    }
 }
 
 fn protocol(version: &[u8]) -> Result<Protocol, ClientError> {

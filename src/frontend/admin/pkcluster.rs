@@ -6,6 +6,7 @@ use super::replication::replication_request;
 use super::words::{integer, tcp_port};
 use super::{row, spec};
 use crate::request::{Answer, Ctx, FrontCommand, cores};
+use Run::{Other, Slots, WithPeer};
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
@@ -61,20 +62,12 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("digestof", 3, BY_KEY, "The second step of SNAPSHOT"),
 ];
 
-/// A subcommand.
-struct Sub {
-    word: &'static str,
-    /// The error in classic mode; `None`: it works there too.
-    only_sharding: Option<&'static str>,
-    run: Run,
-}
-
 /// The arguments of a subcommand, and the request that it makes of them.
 enum Run {
     /// `<slots> [table]`
     Slots(fn(TableId, Bytes) -> SlotsRequest),
     /// `<slots> host port [table]`
-    SlotsAndPeer(fn(TableId, Bytes, Peer) -> SlotsRequest),
+    WithPeer(fn(TableId, Bytes, Peer) -> SlotsRequest),
     Other(fn(&mut Ctx<'_>, &Args<'_>) -> Result<Answer, ClientError>),
 }
 
@@ -84,70 +77,36 @@ const SLOT_SYNC: &str = "ERR PkClusterSlotSync only support on sharding mode";
 const MOVES: &str = "ERR PkCluster slots only move on sharding mode";
 const TABLES: &str = "ERR PkClusterTable Cmd only support on sharding mode";
 
-const SUBS: &[Sub] = &[
-    Sub { word: "info", only_sharding: None, run: Run::Other(info) },
-    Sub {
-        word: "addslots",
-        only_sharding: Some(SLOTS),
-        run: Run::Slots(|table, slots| SlotsRequest::Add { table, slots }),
-    },
-    Sub {
-        word: "delslots",
-        only_sharding: Some(SLOTS),
-        run: Run::Slots(|table, slots| SlotsRequest::Delete { table, slots }),
-    },
-    Sub { word: "slotsslaveof", only_sharding: Some(SLOT_SYNC), run: Run::Other(slotsslaveof) },
-    Sub { word: "addtable", only_sharding: Some(TABLES), run: Run::Other(addtable) },
-    Sub { word: "deltable", only_sharding: Some(TABLES), run: Run::Other(deltable) },
-    Sub {
-        word: "migrateslot",
-        only_sharding: Some(MOVES),
-        run: Run::SlotsAndPeer(|table, slots, peer| SlotsRequest::Migrate { table, slots, peer }),
-    },
-    Sub {
-        word: "takeslots",
-        only_sharding: Some(SLOTS),
-        run: Run::SlotsAndPeer(|table, slots, peer| SlotsRequest::Take { table, slots, peer }),
-    },
-    Sub {
-        word: "awaitslots",
-        only_sharding: Some(MOVES),
-        run: Run::Slots(|table, slots| SlotsRequest::Await { table, slots }),
-    },
-    Sub {
-        word: "dropslots",
-        only_sharding: Some(SLOTS),
-        run: Run::SlotsAndPeer(|table, slots, peer| SlotsRequest::Drop { table, slots, peer }),
-    },
-    Sub {
-        word: "migratecancel",
-        only_sharding: None,
-        run: Run::Other(|ctx, _| request(ctx, SlotsRequest::CancelMigration)),
-    },
-    Sub { word: "moveslot", only_sharding: None, run: Run::Other(moveslot) },
-    Sub {
-        word: "digest",
-        only_sharding: Some(MOVES),
-        run: Run::Slots(|table, slots| SlotsRequest::Digest { table, slots }),
-    },
-    Sub {
-        word: "snapshot",
-        only_sharding: Some(MOVES),
-        run: Run::Slots(|table, slots| SlotsRequest::Snapshot { table, slots }),
-    },
-    Sub { word: "digestof", only_sharding: Some(MOVES), run: Run::Other(digestof) },
+/// Each subcommand with its error in classic mode, or `None` if it works there too.
+const SUBS: &[(&str, Option<&str>, Run)] = &[
+    ("info", None, Other(info)),
+    ("addslots", Some(SLOTS), Slots(|table, slots| SlotsRequest::Add { table, slots })),
+    ("delslots", Some(SLOTS), Slots(|table, slots| SlotsRequest::Delete { table, slots })),
+    ("slotsslaveof", Some(SLOT_SYNC), Other(slotsslaveof)),
+    ("addtable", Some(TABLES), Other(addtable)),
+    ("deltable", Some(TABLES), Other(deltable)),
+    ("migrateslot", Some(MOVES), WithPeer(|table, slots, peer| SlotsRequest::Migrate { table, slots, peer })),
+    ("takeslots", Some(SLOTS), WithPeer(|table, slots, peer| SlotsRequest::Take { table, slots, peer })),
+    ("awaitslots", Some(MOVES), Slots(|table, slots| SlotsRequest::Await { table, slots })),
+    ("dropslots", Some(SLOTS), WithPeer(|table, slots, peer| SlotsRequest::Drop { table, slots, peer })),
+    ("migratecancel", None, Other(|ctx, _| request(ctx, SlotsRequest::CancelMigration))),
+    ("moveslot", None, Other(moveslot)),
+    ("digest", Some(MOVES), Slots(|table, slots| SlotsRequest::Digest { table, slots })),
+    ("snapshot", Some(MOVES), Slots(|table, slots| SlotsRequest::Snapshot { table, slots })),
+    ("digestof", Some(MOVES), Other(digestof)),
 ];
 
 fn pkcluster(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
-    let sub = SUBS.iter().find(|sub| args.is(1, sub.word)).expect("admission has checked the subcommand");
-    if let (None, Some(why)) = (ctx.node.map.assigned(), sub.only_sharding) {
+    let sub = SUBS.iter().find(|(word, ..)| args.is(1, word));
+    let (_, only_sharding, run) = sub.expect("admission has checked the subcommand");
+    if let (None, Some(why)) = (ctx.node.map.assigned(), *only_sharding) {
         return Err(ClientError::fixed(why));
     }
     let slots = || Bytes::copy_from_slice(args.get(2));
-    match sub.run {
-        Run::Slots(what) => request(ctx, what(table_at(args, 3)?, slots())),
-        Run::SlotsAndPeer(what) => request(ctx, what(table_at(args, 5)?, slots(), peer(args, 3)?)),
-        Run::Other(run) => run(ctx, args),
+    match *run {
+        Slots(what) => request(ctx, what(table_at(args, 3)?, slots())),
+        WithPeer(what) => request(ctx, what(table_at(args, 5)?, slots(), peer(args, 3)?)),
+        Other(run) => run(ctx, args),
     }
 }
 

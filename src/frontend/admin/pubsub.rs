@@ -3,7 +3,8 @@
 //! `conn` changes the subscriptions and delivers the messages. PUBSUB reads what all cores share, which
 //! in a cluster includes the subscribers that the other nodes have reported.
 
-use super::shared::may_be_node;
+use super::cluster::DISABLED;
+use super::shared::{ONLY_NODES, may_be_node};
 use super::words::{integer, too_many};
 use super::{Sub, help, row, run_subcommand, spec};
 use crate::request::{Answer, Ctx, FrontCommand, Reported};
@@ -110,11 +111,11 @@ fn change(args: &Args<'_>, space: Space, subscribe: bool) -> Result<Answer, Clie
 /// HAYPILE-SUBSCRIBERS address [kind name count ...]
 fn reported(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Answer, ClientError> {
     if ctx.node.config.cluster.is_empty() {
-        return Err(ClientError::fixed("ERR This instance has cluster support disabled"));
+        return Err(DISABLED);
     }
     // The events that follow are not checked against the user's channels.
     if !may_be_node(ctx) {
-        return Err(ClientError::fixed("NOPERM only nodes and users with all rights may send this request"));
+        return Err(ONLY_NODES);
     }
     let node = std::str::from_utf8(args.get(1)).ok().and_then(Peer::parse);
     let node = node.filter(|_| args.len() % 3 == 2).ok_or(ClientError::SYNTAX)?;

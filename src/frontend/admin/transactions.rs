@@ -1,5 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. What EXEC runs is put together in `conn`.
 
+use super::cluster::DISABLED;
 use super::row;
 use super::shared::{ONLY_NODES, may_be_node};
 use crate::request::session::Session;
@@ -61,7 +62,7 @@ pub const COMMANDS: &[FrontCommand] = &[
 ];
 
 fn distributed(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Result<Answer, ClientError> {
-    ctx.node.map.own().ok_or(ClientError::fixed("ERR This instance has cluster support disabled"))?;
+    ctx.node.map.own().ok_or(DISABLED)?;
     // The messages read and write any key of any table.
     if !may_be_node(ctx) {
         return Err(ONLY_NODES);

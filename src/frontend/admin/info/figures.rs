@@ -80,16 +80,9 @@ fn human(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes}B");
     }
-    let mut size = bytes as f64 / 1024.0;
-    let mut units = ["K", "M", "G", "T"].into_iter();
-    let mut unit = units.next().expect("there are four");
-    for larger in units {
-        if size < 1024.0 {
-            break;
-        }
-        (size, unit) = (size / 1024.0, larger);
-    }
-    format!("{size:.2}{unit}")
+    let power = bytes.ilog(1024).min(4);
+    let unit = ["K", "M", "G", "T"][power as usize - 1];
+    format!("{:.2}{unit}", bytes as f64 / 1024_u64.pow(power) as f64)
 }
 
 #[cfg(test)]

@@ -47,10 +47,7 @@ const SECTIONS: [(&str, Section); 19] = [
     ("keyspace", |figures, lines| keyspace_lines(figures.tables, figures.counted, lines)),
 ];
 
-/// As in Redis, these sections are shown only when asked for.
-const UNUSUAL: [&str; 3] = NEED_COMMANDS;
-
-/// Sections that need the statistics by command.
+/// Sections that need the statistics by command. As in Redis, they are shown only when asked for.
 pub const NEED_COMMANDS: [&str; 3] = ["commandstats", "latencystats", "command_exec_count"];
 
 /// The sections that a call asks for. Unknown names are ignored.
@@ -59,7 +56,7 @@ pub fn wanted(args: &Args<'_>) -> Vec<&'static str> {
     let usual = args.len() == 1 || said(&["default"]);
     let every = said(&["all", "everything"]);
     let names = SECTIONS.iter().map(|(name, _)| *name);
-    names.filter(|name| every || (usual && !UNUSUAL.contains(name)) || said(&[name])).collect()
+    names.filter(|name| every || (usual && !NEED_COMMANDS.contains(name)) || said(&[name])).collect()
 }
 
 /// The wanted sections, separated by empty lines.
