@@ -18,11 +18,11 @@ pub enum Distribution {
     Uniform,
     /// A few keys very often, scattered over the key space.
     Zipfian,
-    /// The newest keys most often: a zipfian distance from the last inserted one.
+    /// The newest keys most often: a zipfian distance from the last inserted key.
     Latest,
-    /// One after the other, shared by all threads.
+    /// Keys in ascending order; all threads share one sequence.
     Sequential,
-    /// Like sequential, every key once in each pass, but far from the one before.
+    /// Every key once in each pass, as with sequential, but each key is far from the previous key.
     Scattered,
 }
 

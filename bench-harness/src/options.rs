@@ -23,7 +23,8 @@ pub struct Options {
     #[command(flatten)]
     pub output: Output,
     /// A command of your own instead of tests; __rand_int__, __same_int__, __below_N__, __element__ and __data__ are
-    /// filled in. Commands joined by __then__ are one operation; of those joined by __or__, one is chosen.
+    /// filled in. Commands joined by __then__ are one operation. Among operations joined by __or__, one is chosen at
+    /// random.
     #[arg(last = true)]
     pub command: Vec<String>,
 }
@@ -45,14 +46,14 @@ pub enum Action {
 /// `haypile bench compare`.
 #[derive(Args)]
 pub struct Compare {
-    /// The servers, as name=host:port or name=host:port@pid; a URL may stand for host:port. The others are compared with the first. A local
-    /// server is asked for its pid if none is given.
+    /// The servers, as name=host:port or name=host:port@pid; a URL may replace host:port. Each server is compared with
+    /// the first server. A local server is asked for its pid if none is given.
     #[arg(required = true, num_args = 2..)]
     pub endpoints: Vec<String>,
     /// Number of runs on each server.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// Run each test at these fixed rates, separated by commas, as with --rate. `report` draws latency against them.
+    /// Run each test at these fixed rates, separated by commas, as with --rate. `report` plots latency by rate.
     #[arg(long, value_delimiter = ',', value_parser = rate, conflicts_with = "rate")]
     pub rates: Vec<f64>,
     #[command(flatten)]
@@ -78,7 +79,7 @@ pub struct Load {
     /// Number of connections, all threads together.
     #[arg(short = 'c', long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub connections: u32,
-    /// Number of operations, unless --seconds is given. The test `load` has one for each key instead.
+    /// Number of operations, unless --seconds is given. The test `load` instead writes each key once.
     #[arg(short = 'n', long, default_value_t = 100_000)]
     pub requests: u64,
     /// Duration of the run in seconds, instead of a number of operations.
@@ -129,7 +130,7 @@ pub struct Load {
     /// Ask the server for the nodes of its cluster, and send each node commands for its own keys.
     #[arg(long)]
     pub cluster: bool,
-    /// Speak RESP3.
+    /// Use the RESP3 protocol.
     #[arg(short = '3', long)]
     pub resp3: bool,
     /// Database to SELECT.

@@ -18,10 +18,10 @@ pub struct Named {
     /// The server's host.
     #[arg(short = 'h', long, default_value = "127.0.0.1")]
     host: String,
-    /// Its port.
+    /// The server's port.
     #[arg(short, long, default_value_t = 9221)]
     port: u16,
-    /// The same as a URL: redis://USER:PASSWORD@HOST:PORT, or with rediss:// over TLS.
+    /// The server as a URL: redis://USER:PASSWORD@HOST:PORT, or the same with rediss:// for TLS.
     #[arg(short = 'u', long, value_name = "URL", conflicts_with_all = ["host", "port"])]
     uri: Option<String>,
     #[command(flatten)]
@@ -44,23 +44,23 @@ pub struct Access {
 /// How connections are encrypted.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Encryption {
-    /// Encrypt the connection.
+    /// Encrypt the connection with TLS.
     #[arg(long)]
     pub tls: bool,
-    /// The authorities that may have signed the server's certificate, PEM. The default is those that this machine
-    /// trusts, and the certificate must then have the server's name.
+    /// PEM file with the CA certificates that verify the server's certificate. The default is the CAs that this machine
+    /// trusts; the server's certificate must then match the server's name.
     #[arg(long, value_name = "FILE")]
     cacert: Option<String>,
-    /// A directory with such files, prepared by `openssl rehash`.
+    /// A directory of CA certificates, prepared with `openssl rehash`.
     #[arg(long, value_name = "DIR")]
     cacertdir: Option<String>,
-    /// The certificate to show to the server, PEM.
+    /// PEM file with the client certificate to present to the server.
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<String>,
-    /// Its key, PEM.
+    /// PEM file with the private key for --cert.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<String>,
-    /// The password of that key. Other users can see arguments, so prefer the environment variable.
+    /// The password of --key. Other users can see arguments, so prefer the environment variable.
     #[arg(long, value_name = "PASSWORD", env = "HAYPILE_KEY_PASSWORD", hide_env_values = true)]
     key_pass: Option<String>,
     /// Do not verify the server's certificate.

@@ -30,7 +30,7 @@ pub fn command() -> Command {
     let print = Arg::new("print-config")
         .long("print-config")
         .action(ArgAction::SetTrue)
-        .help("Print a TOML file with every key, and exit. It has the values of --config and of other flags, passwords too.");
+        .help("Print a TOML file with every key, and exit. The output includes the values from --config and other flags, even passwords.");
     let password = Arg::new("password-env")
         .long("password-env")
         .value_name("VARIABLE")

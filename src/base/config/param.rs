@@ -155,7 +155,8 @@ pub static PARAMS: &[Param] = &[
         "Give each core its own additional port, so that clients can connect directly to the core that owns \
          a key."),
     row!(Network, shard_aware_port_base, "shard-aware-port-base", [], AtStart, integer(0, 65535),
-        "The port of core 0; the other cores use the ports after it. 0 means the port after `port`, or with 100 cores or more the one after the default admin port."),
+        "The port of core 0; the other cores use the ports after it. 0 means the port after `port`. With 100 \
+         cores or more, 0 means the port after the default admin port."),
     row!(Network, admin_bind, "admin-bind", [], AtStart, Kind::Text,
         "The address of the admin port, which serves the console, /metrics, /healthz and /readyz over HTTP. \
          Empty turns the admin port off."),
@@ -230,7 +231,8 @@ pub static PARAMS: &[Param] = &[
     row!(Clients, maxclients, "maxclients", ["maxclients"], Live, integer(1, u32::MAX as i64),
         "The maximum number of simultaneous client connections."),
     row!(Clients, client_limits, "client-limits", [], Live, Kind::Text,
-        "Limits for tables and users, such as \"table 1 ops=1000 bytes=10mb; user ann connections=50\"."),
+        "Rate and connection limits for tables (databases) and users, such as \"table 1 ops=1000 bytes=10mb; user \
+         ann connections=50\"."),
     row!(Clients, timeout_s, "timeout", ["timeout"], Live, integer(0, INT_MAX),
         "Close a connection after it has been idle for this many seconds. 0 means never."),
     row!(Clients, tcp_keepalive_s, "tcp-keepalive", ["tcp-keepalive"], Live, integer(0, INT_MAX),
@@ -248,9 +250,9 @@ pub static PARAMS: &[Param] = &[
          class, a hard limit in bytes, a soft limit in bytes, and the seconds for which the soft limit may \
          be exceeded."),
     row!(Clients, maxmemory_clients, "maxmemory-clients", ["maxmemory-clients"], Live, Kind::Text,
-        "The memory that the buffers of all clients may take together: a size, or a percentage of memory_budget. \
-         From half of it on, large commands are read one after the other. Beyond it, the clients that hold the most \
-         are disconnected. 0 means no limit."),
+        "The memory that the buffers of all clients may use together: a size, or a percentage of `memory-budget`. \
+         Above half of this limit, large commands are read one at a time. Above the limit, the clients with the \
+         largest buffers are disconnected. 0 means no limit."),
     row!(Clients, notify_keyspace_events, "notify-keyspace-events", ["notify-keyspace-events"], Live, Kind::Text,
         "Which keyspace events to publish, using the same letters as Redis. Empty means none."),
     row!(Clients, tracking_table_max_keys, "tracking-table-max-keys", ["tracking-table-max-keys"], Live,
@@ -265,7 +267,8 @@ pub static PARAMS: &[Param] = &[
         "The number of threads that serve clients, each pinned to its own CPU. 0 means three quarters of \
          the available CPUs, or more if that spreads the shards of the data directory evenly."),
     row!(Cores, pin_cpus, "pin-cpus", [], AtStart, Kind::Text,
-        "The CPUs of the cores, such as \"0,2-3\". Empty lets the server choose among the available CPUs."),
+        "The CPUs to which the threads that serve clients are pinned, such as \"0,2-3\". Empty lets the server \
+         choose among the available CPUs."),
     row!(Cores, io_backend, "io-backend", [], AtStart, Kind::Choice(IoBackend::WORDS),
         "How cores wait for sockets and for reads from disk. auto uses io_uring if the host allows it, and \
          epoll otherwise."),
@@ -279,54 +282,60 @@ pub static PARAMS: &[Param] = &[
         "The total memory that the server may use, such as \"2GiB\". 0 means a quarter of the memory that \
          the machine and its control groups allow."),
     row!(Memory, direct_reads, "direct-reads", [], AtStart, Kind::Choice(DirectReads::WORDS),
-        "Read keys, ranges and large values from disk with direct I/O, which bypasses the page cache and \
-         uses less CPU. This needs io_uring. auto does so while the page cache rarely has the requested \
-         data, and is full or keeps nothing for a second."),
+        "Read keys, ranges and large values from disk with direct I/O, which bypasses the page cache and uses \
+         less CPU. This needs io_uring. auto uses direct I/O while the page cache rarely has the requested data, \
+         and is either full or drops data within a second."),
     row!(Storage, data_dir, "data-dir", ["dir", "db-path"], Protected, Kind::Text,
-        "The directory that holds all data. With `data-dirs`, it holds the node's own small files."),
+        "The directory that holds all data. If `data-dirs` is set, this directory holds only the node's small \
+         state files."),
     row!(Storage, sorted_set_pages, "sorted-set-pages", [], Live, Kind::Choice(SortedSetPages::WORDS),
-        "Store sorted sets of up to 1,024 members in pages, which take less space and are faster to read. \
-         Earlier builds cannot read them, so auto does so only on a node that has never had to do with one."),
+        "Store sorted sets of up to 1,024 members in pages, which take less space and are faster to read. Earlier \
+         haypile versions cannot read pages. So auto writes pages only if this version created the data \
+         directory, and no replica or primary of an earlier version may need the data."),
     row!(Storage, binlog_patches, "binlog-patches", [], Live, Kind::Choice(BinlogPatches::WORDS),
-        "Log and replicate a small change of a large value as a patch, instead of the whole value. With auto, only a \
-         node does so that this build has created, and that has had no change capture and no replica of an earlier build."),
+        "Log and replicate a small change to a large value as a patch, instead of the whole value. auto writes \
+         patches only if this version created the data directory, and no change capture or replica of an earlier \
+         haypile version has ever connected."),
     row!(Storage, data_dirs, "data-dirs", [], Live, Kind::Text,
-        "One directory for each disk, separated by spaces. The data is spread over them by their size. A new \
-         one is filled and one that is left out is emptied, while clients work. Empty keeps the disks as they \
-         are."),
+        "One directory for each disk, separated by spaces. The data is spread over the disks in proportion to \
+         their sizes. While the node serves clients, it moves data to a directory that you add, and out of a \
+         directory that you remove. Empty keeps the current disks."),
     row!(Storage, disk_timeout_s, "disk-timeout", [], Live, integer(0, 86_400),
-        "A disk of `data-dirs` has failed if a write to it takes more than so many seconds. 0 means never."),
+        "A disk of `data-dirs` counts as failed if a write to it takes longer than this many seconds. 0 means \
+         never."),
     row!(Storage, shards, "shards", [], AtStart, integer(0, limits::SHARDS_MAX as i64),
-        "The number of storage partitions. If the data directory has fewer, empty ones are added. 0 keeps \
-         the number in the directory, or creates one for each core."),
+        "The number of storage partitions (shards). If the data directory has fewer shards, empty shards are \
+         added. 0 keeps the number of an existing data directory, and gives a new data directory one shard for \
+         each core."),
     row!(Storage, appendfsync, "appendfsync", ["appendfsync"], Live, Kind::Choice(Fsync::WORDS),
         "When the log is synced to disk. A power failure can lose the last second with everysec, nothing \
          with always, and whatever the kernel has not written yet with no."),
     row!(Storage, max_disk_bytes, "max-disk-bytes", [], Live, Kind::Bytes { min: 0, max: i64::MAX },
-        "The most disk space that the node may take for its data, its logs and its compactions. The data gets \
-         about two thirds of it. 0 means no bound."),
+        "The maximum disk space that the node may use for its data, its logs and its compactions. The data may \
+         fill about two thirds of this space. 0 means no limit."),
     row!(Storage, maxmemory_policy, "maxmemory-policy", ["maxmemory-policy"], Live,
         Kind::Choice(EvictionPolicy::WORDS),
-        "Which keys are evicted when the data has reached max_disk_bytes, or the bound of its table. With \
-         noeviction, commands that add data are refused instead. Without such a bound, nothing is ever evicted."),
+        "Which keys are evicted when the data has reached `max-disk-bytes`, or the disk limit of its table. With \
+         noeviction, commands that add data are refused instead. Without a disk limit, no key is ever evicted."),
     row!(Storage, maxmemory_samples, "maxmemory-samples", ["maxmemory-samples"], Live, integer(0, i32::MAX as i64),
-        "How many keys are compared for each one that is evicted, from 1 to 64. More is closer to the policy, and \
-         reads more from disk."),
+        "How many keys are sampled to choose each key to evict, from 1 to 64. More samples follow \
+         `maxmemory-policy` more closely, but need more reads from disk."),
     row!(Storage, binlog_segment_bytes, "binlog-segment-bytes", ["binlog-file-size"], AtStart,
         Kind::Bytes { min: MIB, max: 2048 * MIB },
         "The largest size of a log segment file. Segments begin small, and grow with the data and the log."),
     row!(Storage, binlog_retention_bytes, "binlog-retention-bytes",
         ["binlog-retention-bytes", "repl-backlog-size"], AtStart, Kind::Bytes { min: 0, max: i64::MAX },
-        "How many bytes of log each shard keeps beyond what recovery needs. Unless you set it, a shard with little \
-         data or a small disk keeps less."),
+        "How many bytes of log each shard keeps beyond what crash recovery needs. Unless you set this parameter, \
+         a shard with little data or a small disk keeps less."),
     row!(Storage, binlog_retention_hours, "binlog-retention-hours", [], AtStart, integer(0, 1_000_000),
-        "How many hours of log to keep beyond what recovery needs, within the limit of \
+        "How many hours of log to keep beyond what crash recovery needs, within the limit of \
          `binlog-retention-bytes`."),
     row!(Storage, restart_seconds, "restart-seconds", [], AtStart, integer(1, 3600),
         "About how many seconds a restart after a crash may spend replaying the log. A higher value means \
          fewer flushes, and so less disk writing."),
     row!(Storage, scrub_hours, "scrub-hours", [], Live, integer(0, 1_000_000),
-        "How often all files are read and verified, in hours. 0 means only for `haypile scrub`."),
+        "How often all data files are read and checked for damage (a scrub), in hours. 0 means only when you run \
+         `haypile scrub`."),
     row!(Storage, scrub_bytes_per_second, "scrub-bytes-per-second", [], Live,
         Kind::Bytes { min: MIB, max: i64::MAX }, "The maximum rate at which a scrub reads the node's files."),
     row!(Storage, dump_path, "dump-path", ["dump-path"], Protected, Kind::Text,
@@ -350,90 +359,101 @@ pub static PARAMS: &[Param] = &[
         "How many bytes of log may queue up while the archive is unreachable. Beyond that, archiving \
          resumes with a new base backup."),
     row!(Storage, cluster_archive, "cluster-archive", [], Live, Kind::Text,
-        "Where to archive the whole cluster for point-in-time restores: s3://BUCKET/PREFIX, or the absolute path of a \
-         directory that all nodes see. Empty turns that off. `haypile cluster config` changes it, CONFIG SET not."),
+        "Where to archive the whole cluster for point-in-time restores: s3://BUCKET/PREFIX, or the absolute path \
+         of a directory that all nodes share. Empty turns archiving off. Change this parameter with `haypile \
+         cluster config`; CONFIG SET refuses to change it."),
     row!(Storage, cluster_archive_seconds, "cluster-archive-seconds", [], Live, integer(1, 3600),
         "How often new records are sent to the cluster's archive, in seconds."),
     row!(Storage, cluster_archive_days, "cluster-archive-days", [], Live, integer(0, 40_000),
-        "How many days back the cluster's archive reaches. 0 means forever."),
+        "How many days back the cluster's archive can restore to any point in time. 0 means forever."),
     row!(Storage, cluster_backup, "cluster-backup", [], Live, Kind::Text,
-        "Where the cluster stores scheduled backups of itself, given like `cluster-archive`. Empty turns them off."),
+        "Where to store scheduled backups of the cluster, in the same form as `cluster-archive`. Empty turns \
+         scheduled backups off."),
     row!(Storage, cluster_backup_seconds, "cluster-backup-seconds", [], Live, integer(1, INT_MAX),
         "The time between two scheduled backups, in seconds."),
     row!(Storage, cluster_backup_keep, "cluster-backup-keep", [], Live, integer(0, INT_MAX),
-        "Each scheduled backup removes all but so many of the newest backups in its location. 0 keeps all."),
+        "How many of the newest backups to keep in `cluster-backup`. Each scheduled backup removes the older \
+         backups. 0 keeps all backups."),
     row!(Storage, cluster_backup_pause_ms, "cluster-backup-pause-ms", [], Live, integer(1, 1000),
-        "The longest that writes wait while a backup or the archive of the cluster fixes a moment on all nodes. If \
-         that takes longer, it is tried again."),
+        "For how many milliseconds writes may be paused while a backup or the archive of the cluster chooses one \
+         consistent point in time on all nodes. An attempt that takes longer is abandoned and repeated."),
     row!(Storage, cluster_backup_skip_tables, "cluster-backup-skip-tables", [], Live, Kind::Text,
-        "The tables whose keys the cluster's backups and its archive leave out: names or numbers, separated by commas. \
-         `haypile cluster config` changes it, CONFIG SET not."),
+        "The tables whose keys are left out of the cluster's backups and archive: names or numbers, separated by \
+         commas. Change this parameter with `haypile cluster config`; CONFIG SET refuses to change it."),
     row!(Tables, databases, "databases", ["databases"], AtStart, integer(1, 16384),
-        "The number of databases in classic mode."),
+        "The number of databases that clients can choose with SELECT, when `instance-mode` is classic or the \
+         node is in a cluster."),
     row!(Tables, instance_mode, "instance-mode", ["instance-mode"], AtStart,
         Kind::Choice(InstanceMode::WORDS),
-        "classic has numbered databases, as in Redis. sharding has tables that are divided into slots, as \
-         in Pika."),
+        "How keys are organized. classic has numbered databases, as in Redis. sharding has tables that are \
+         divided into slots, as in Pika."),
     row!(Tables, slot_hash, "slot-hash", [], AtStart, Kind::Choice(HashName::WORDS),
         "How keys are hashed to slots: crc32 as in Pika and Codis, or crc16 as in Redis Cluster, with its \
          16384 slots."),
     row!(Tables, default_slot_num, "default-slot-num", ["default-slot-num"], AtStart, integer(1, 16384),
-        "The number of slots in a table with crc32. It is fixed when the data directory is created."),
+        "The number of slots in a table when `slot-hash` is crc32. This number is fixed when the data directory \
+         is created."),
     row!(Tables, cluster, "cluster", [], AtStart, Kind::Text,
-        "The registry and name of the cluster to join. Use haypile://HOST:9221,HOST:9221,HOST:9221/shop \
-         with the first nodes or any that run, etcd://HOST:2379/shop for etcd (etcds:// with TLS), or \
-         file:///DIRECTORY/shop on a single machine. Empty means no cluster."),
+        "The cluster to join: the registry that stores the cluster's state, and the cluster's name. Use \
+         haypile://HOST:9221,HOST:9221,HOST:9221/shop with the addresses of the founding nodes or of any running \
+         nodes, etcd://HOST:2379/shop for etcd (etcds:// with TLS), or file:///DIRECTORY/shop on a single \
+         machine. Empty means no cluster."),
     row!(Tables, cluster_copies, "cluster-copies", [], AtStart, integer(1, 5),
-        "The number of copies of each slot in a new cluster, including the primary. The cluster starts once \
-         it has this many nodes, or one more for 2 and 4. `haypile cluster table set 0` overrides it later."),
+        "The number of copies of each slot in a new cluster, including the primary. The cluster starts once it \
+         has this many nodes; with 2 or 4 copies, it needs one more node. `haypile cluster table set 0` overrides \
+         this parameter later."),
     row!(Tables, cluster_consistency, "cluster-consistency", [], AtStart, Kind::Choice(Consistency::WORDS),
-        "When a write is acknowledged: once its primary has it with async, or once most copies have it with \
-         majority. `haypile cluster table set 0` overrides it later."),
+        "When a write is acknowledged. With async, once the primary has the write. With majority, once a majority \
+         of the copies have the write. `haypile cluster table set 0` overrides this parameter later."),
     row!(Tables, cluster_layout, "cluster-layout", [], AtStart, Kind::Choice(Layout::WORDS),
-        "The layout of the first database of a new cluster. With spread, its slots are spread over all nodes. \
-         With single, they have one primary, so no transaction or script involves other nodes. \
-         `haypile cluster table set 0 --layout` changes it later."),
+        "The layout of the first database of a new cluster. With spread, the database's slots are spread over all \
+         nodes. With single, all its slots have the same primary, so no transaction or script involves other \
+         nodes. `haypile cluster table set 0 --layout` changes the layout later."),
     row!(Tables, cluster_config, "cluster-config", [], Live, Kind::Switch,
-        "Take the parameters of `haypile cluster config set`. Turn it off only to undo one that locks you out."),
+        "Apply the parameters that `haypile cluster config set` has set for the whole cluster. Turn this off only \
+         to undo a cluster-wide setting that locks you out."),
     row!(Tables, cluster_replace_seconds, "cluster-replace-seconds", [], Live, integer(0, INT_MAX),
-        "When a node of the cluster has been silent for this many seconds, its copies are rebuilt on other \
-         nodes. 0 means never."),
+        "When a node of the cluster has been unreachable for this many seconds, its copies of slots are rebuilt \
+         on other nodes. 0 means never."),
     row!(Tables, cluster_stop_wait_seconds, "cluster-stop-wait-seconds", [], AtStart, integer(0, INT_MAX),
         "For how many seconds a node keeps serving after SIGTERM or SIGINT while another node of its cluster is \
          down or has not caught up. 0 means that it stops at once."),
     row!(Tables, cluster_rebalance, "cluster-rebalance", [], Live, Kind::Choice(Rebalance::WORDS),
-        "Whether nodes that come back or join get their share without an operator. One node decides for the \
-         whole cluster, and no wins over yes. If all say auto, it is on, except in a cluster that an earlier \
-         version created."),
+        "Whether slots are rebalanced automatically when a node joins the cluster or comes back. The setting of \
+         one node applies to the whole cluster, and no on any node overrides yes. If all nodes have auto, \
+         rebalancing is on, except in a cluster that an earlier haypile version created."),
     row!(Tables, cluster_rebalance_return_seconds, "cluster-rebalance-return-seconds", [], Live,
         integer(1, INT_MAX),
-        "A node that has come back gets primaries when no node has come or gone for this many seconds. The \
-         wait doubles each time the node fails again soon."),
+        "A node that has come back becomes the primary of slots again once no node has joined or left for this \
+         many seconds. The wait doubles each time the node fails again soon afterwards."),
     row!(Tables, cluster_rebalance_join_seconds, "cluster-rebalance-join-seconds", [], Live,
         integer(1, INT_MAX),
-        "A node that has joined gets copies when no node has come or gone for this many seconds."),
+        "A new node gets copies of slots once no node has joined or left for this many seconds."),
     row!(Tables, cluster_atomic_commands, "cluster-atomic-commands", [], Live, Kind::Switch,
-        "Whether MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are atomic when their keys are on several nodes. \
-         Without it they cost less, and each node runs its part by itself."),
+        "Whether MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are atomic when their keys are on several nodes. If \
+         this is off, these commands are cheaper, and each node runs its part independently."),
     row!(Tables, cluster_require_atomic_writes, "cluster-require-atomic-writes", [], Live, Kind::Switch,
-        "Refuse a write of which a failure could leave a part, such as an MSET beyond the limits of a transaction \
-         over nodes. Otherwise it runs, and is counted in `non_atomic_writes`."),
+        "Refuse a write that a failure could leave partly applied, such as an MSET that is too large for a \
+         transaction across nodes. If this is off, such a write runs, and is counted in `non_atomic_writes` in \
+         INFO."),
     row!(Tables, cluster_rack, "cluster-rack", [], Live, Kind::Text,
-        "The name of this node's rack. The copies of a slot are placed in different racks if there are \
-         enough."),
+        "The name of this node's rack. The copies of a slot are placed in different racks if there are enough \
+         racks."),
     row!(Tables, cluster_weight, "cluster-weight", [], Live, integer(1, 10_000),
-        "This node's share of all copies, relative to the weights of the other nodes."),
+        "This node's share of the copies of all slots, relative to the weights of the other nodes."),
     row!(Tables, etcd_user, "etcd-user", [], Live, Kind::Text,
         "The user name for the etcd that stores the cluster's registry, if it requires authentication."),
     row!(Tables, etcd_password, "etcd-password", [], Live, Kind::Text,
         "The password of `etcd-user`. CONFIG GET does not show it."),
     row!(Tables, cluster_clients, "cluster-clients", [], AtStart, Kind::Switch,
-        "Serve clients of Redis Cluster, too. This sets `slot-hash` to crc16, and turns on `shard-aware-ports` \
-         and `slot-redirect`. Choose it when the data directory is created, and on all nodes of a cluster."),
+        "Also serve Redis Cluster clients. This sets `slot-hash` to crc16, and turns on `shard-aware-ports` and \
+         `slot-redirect`. Set this parameter when the data directory is created, and on all nodes of a cluster."),
     row!(Tables, slot_redirect, "slot-redirect", [], Live, Kind::Switch,
-        "In sharding mode, answer a command for another node's slot with MOVED, as Redis Cluster does."),
+        "When `instance-mode` is sharding, answer a command for another node's slot with MOVED, as Redis Cluster \
+         does."),
     row!(Tables, slot_forward, "slot-forward", [], Live, Kind::Switch,
-        "In sharding mode, forward a command for another node's slot to that node, and return its reply."),
+        "When `instance-mode` is sharding, forward a command for another node's slot to that node, and return \
+         that node's reply."),
     row!(Tables, cluster_announce_ip, "cluster-announce-ip", ["cluster-announce-ip"], Live, Kind::Text,
         "The host at which cluster clients and other nodes reach this node. Empty means the address that \
          they connected to."),
@@ -446,8 +466,9 @@ pub static PARAMS: &[Param] = &[
         "The port on the announced host that leads to `tls-port`. 0 shifts `tls-port` by the same amount as \
          `cluster-announce-port` shifts `port`."),
     row!(Replication, replicaof, "replicaof", ["replicaof", "slaveof"], ByCommand, Kind::Text,
-        "The host and port of the primary to replicate from at startup. Empty makes this node a primary. After \
-         REPLICAOF or FAILOVER, it counts again when it is changed."),
+        "The host and port of the primary to replicate from at startup. Empty makes this node a primary. A role \
+         set by REPLICAOF or FAILOVER survives restarts, and overrides this parameter until you change the \
+         parameter."),
     row!(Replication, masterauth, "masterauth", ["masterauth"], Live, Kind::Text,
         "The password to send to the primary. Empty means none."),
     row!(Replication, masteruser, "masteruser", ["masteruser"], Live, Kind::Text,
