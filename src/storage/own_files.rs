@@ -38,9 +38,7 @@ pub fn is_of_shard(path: &str) -> bool {
         ["db", "repaired" | "repairing" | "repairing.tmp", name]
         | ["db" | "db.tmp", name]
         | ["moving", "db" | "db.tmp", name] => name.is_empty() || is_of_store(name),
-        ["log" | "log.new", name] => {
-            is_segment(name) || name.strip_prefix("spare-").is_some_and(|rest| is_number(rest, 1))
-        }
+        ["log" | "log.new", name] => is_segment(name) || is_spare(name),
         _ => false,
     };
     is_known && shard_of(path).is_some()
@@ -68,6 +66,10 @@ pub(crate) fn is_of_store(name: &str) -> bool {
 /// Also true for the copy that is about to replace a segment.
 pub(crate) fn is_segment(name: &str) -> bool {
     matches!(name.split_once('.'), Some((first, "log" | "copy")) if is_number(first, SEGMENT_DIGITS))
+}
+
+pub(crate) fn is_spare(name: &str) -> bool {
+    name.strip_prefix("spare-").is_some_and(|rest| is_number(rest, 1))
 }
 
 /// Removes the files in `dir` that `is_own` accepts, and the directories that it accepts if nothing else is in them. A

@@ -14,6 +14,7 @@ struct Started {
 }
 
 /// The open groups, and the record that was completed last.
+#[derive(Default)]
 pub(crate) struct Assembler {
     /// A group that ends before this LSN may have begun before the first frame that was fed: it is skipped.
     complete_from: Lsn,
@@ -30,17 +31,7 @@ pub(crate) struct Assembler {
 impl Assembler {
     /// From `complete_from` on, it is an error if a record's first frame was not fed.
     pub fn new(complete_from: Lsn) -> Assembler {
-        Assembler {
-            complete_from,
-            open: FxHashMap::default(),
-            lsn: Lsn::ZERO,
-            first: Lsn::ZERO,
-            term: 0,
-            time_ms: 0,
-            touches: Touches::new(),
-            txn: None,
-            body: Vec::new(),
-        }
+        Assembler { complete_from, ..Assembler::default() }
     }
 
     /// The following frames are of this segment. Groups that were not open for its writer will never get an END.

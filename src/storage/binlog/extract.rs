@@ -112,10 +112,7 @@ pub fn find(dir: &Path, lsn: Lsn) -> Result<Option<Found>, LogError> {
     let mut found = None;
     walk(dir, lsn.before(), &mut |frame| {
         if frame.header.lsn == lsn {
-            let part_of = match frame.txn {
-                Some(Txn::Part { home, home_lsn, .. }) => Some((home, home_lsn)),
-                _ => None,
-            };
+            let part_of = participation(&frame).map(|part| part.of);
             found = Some(Found { time_ms: frame.header.time_ms, part_of });
         }
         false

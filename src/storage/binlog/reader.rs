@@ -102,17 +102,13 @@ impl Reader {
     /// Why a published frame cannot be read: its segment file was reused, or it is damaged.
     fn lost(&self, offset: u64, lsn: Lsn) -> Result<LogError, LogError> {
         let path = self.cursor.path.clone();
-        Ok(match SegmentHeader::read(&*self.cursor.file, &path)? {
-            // A crash lost the frame, and recovery continued the log after the gap.
-            HeaderRead::Intact(now) if now.id == self.header.id && self.ends_in_a_gap()? => {
-                LogError::Gone(lsn)
-            }
-            HeaderRead::Intact(now) if now.id == self.header.id => {
-                let why = format!("LSN {} cannot be read", lsn.0);
-                LogError::Damage { path, offset, why }
-            }
-            _ => LogError::Gone(lsn),
-        })
+        let header = SegmentHeader::read(&*self.cursor.file, &path)?;
+        let is_same = matches!(header, HeaderRead::Intact(now) if now.id == self.header.id);
+        // At a gap, a crash lost the frame, and recovery continued the log after it.
+        if !is_same || self.ends_in_a_gap()? {
+            return Ok(LogError::Gone(lsn));
+        }
+        Ok(LogError::Damage { path, offset, why: format!("LSN {} cannot be read", lsn.0) })
     }
 }
 

@@ -6,8 +6,9 @@ use super::assemble::Assembler;
 use super::disk::{Disk, DiskFile};
 use super::segment::{Begun, Cursor, HeaderRead, SegmentHeader, Step, list_segments, segment_path};
 use super::spare;
-use super::writer::{Beginning, Sealed, Writer};
+use super::writer::{Sealed, Writer};
 use super::{LogError, LogOptions, Lsn, Record, Resume, io_error, next_term};
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -109,6 +110,7 @@ impl Candidate {
 
 /// The end of the chain of frames. `next`: the LSN that is missing there; `at` and `offset`: where its frame should
 /// be.
+#[derive(Default)]
 struct End {
     next: Lsn,
     at: usize,
@@ -265,17 +267,7 @@ fn walk(
     replay: &mut Replay<'_>,
 ) -> Result<End, LogError> {
     let Resume { after, persisted, skips_ends } = resume;
-    let mut end = End {
-        next: candidates[start].first,
-        at: start,
-        offset: 0,
-        closed: false,
-        broken: false,
-        cut_short: false,
-        durable: Lsn::ZERO,
-        durable_at: None,
-        time_ms: 0,
-    };
+    let mut end = End { next: candidates[start].first, at: start, ..End::default() };
     let mut records = Assembler::new(if skips_ends { Lsn(u64::MAX) } else { after.next() });
     let mut before: Option<&SegmentHeader> = None;
     for (at, candidate) in candidates.iter().enumerate().skip(start) {
@@ -416,28 +408,15 @@ fn examine_rest(candidates: &[Candidate], end: &mut End) -> Result<(), LogError>
 
 /// Fails if something after the end, or RocksDB's files, proves that the missing LSN had been durable.
 fn refuse_damage(candidates: &[Candidate], end: &End, persisted: Lsn) -> Result<(), LogError> {
-    let (path, offset) = (candidates[end.at].path.clone(), end.offset);
-    let lost = end.next.0;
-    if let Some((claimed_by, at)) = &end.durable_at
-        && end.durable >= end.next
-    {
-        let claim =
-            format!("{} at offset {at} says that {} was durable", claimed_by.display(), end.durable.0);
-        return Err(LogError::Damage {
-            path,
-            offset,
-            why: format!("LSN {lost} cannot be read, but {claim}"),
-        });
-    }
-    if end.broken && persisted >= end.next {
-        let claim = format!("RocksDB has persisted up to {}", persisted.0);
-        return Err(LogError::Damage {
-            path,
-            offset,
-            why: format!("LSN {lost} cannot be read, but {claim}"),
-        });
-    }
-    Ok(())
+    let claim = match &end.durable_at {
+        Some((claimed_by, at)) if end.durable >= end.next => {
+            format!("{} at offset {at} says that {} was durable", claimed_by.display(), end.durable.0)
+        }
+        _ if end.broken && persisted >= end.next => format!("RocksDB has persisted up to {}", persisted.0),
+        _ => return Ok(()),
+    };
+    let why = format!("LSN {} cannot be read, but {claim}", end.next.0);
+    Err(LogError::Damage { path: candidates[end.at].path.clone(), offset: end.offset, why })
 }
 
 /// The last segment, if it has no frame. A new segment replaces it, and inherits its predecessor and any gap.
@@ -524,20 +503,11 @@ fn begin(
     disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
     let sealed = sealed(&kept, found.next, previous_end, found.time_ms)?;
     let term = header.term;
-    let beginning = Beginning {
-        header,
-        file: spare.file,
-        segment_bytes: spare.bytes,
-        path,
-        sealed: sealed.into(),
-        spares: spares.into(),
-        spare_number,
-    };
-    let writer = Writer::new(disk, options, beginning);
+    let writer = Writer::new(disk, options, header, spare, sealed, spares.into(), spare_number);
     Ok(Recovered { writer, last: next.before(), cut: found.cut, ahead, term, term_kept: closed })
 }
 
-fn sealed(kept: &[&Candidate], next: Lsn, end: u64, time_ms: u64) -> Result<Vec<Sealed>, LogError> {
+fn sealed(kept: &[&Candidate], next: Lsn, end: u64, time_ms: u64) -> Result<VecDeque<Sealed>, LogError> {
     let successors = kept.iter().skip(1).map(|after| {
         let (end, sealed_ms) =
             after.any().map_or((0, time_ms), |header| (header.previous_end, header.time_ms));

@@ -8,7 +8,7 @@ use super::frame::{CHECKSUM_BYTES, HEADER_BYTES};
 use super::recover::{self, Candidate, candidates, is_anew};
 use super::segment::{Step, list_segments, segment_path};
 use super::{Disk, FrameMeta, LogError, LogOptions, Lsn, RealDisk, Record, Writer, io_error, read_error};
-use crate::own_files;
+use crate::own_files::{self, is_spare};
 use haypile_base::util::atomic_file;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -104,10 +104,6 @@ pub struct NewLog {
 
 fn beside(log: &Path) -> PathBuf {
     log.with_extension("new")
-}
-
-fn is_spare(name: &str) -> bool {
-    name.strip_prefix("spare-").is_some_and(|rest| own_files::is_number(rest, 1))
 }
 
 impl NewLog {

@@ -176,11 +176,9 @@ pub(crate) fn prepare(disk: &dyn Disk, options: &LogOptions, path: &Path) -> Res
 }
 
 fn zero(file: &dyn DiskFile, bytes: u64) -> std::io::Result<()> {
-    let mut at = 0;
-    while at < bytes {
+    for at in (0..bytes).step_by(ZEROES.len()) {
         let n = (bytes - at).min(ZEROES.len() as u64);
         file.write_at(at, &ZEROES[..n as usize])?;
-        at += n;
     }
     file.sync_data()
 }

@@ -130,17 +130,6 @@ pub struct Writer {
 /// frames than this one would.
 const GROUP_COMMIT_FRAMES: u64 = 16;
 
-/// What a writer begins with: an empty segment whose header is durable.
-pub(crate) struct Beginning {
-    pub header: SegmentHeader,
-    pub file: Arc<dyn DiskFile>,
-    pub segment_bytes: u64,
-    pub path: PathBuf,
-    pub sealed: VecDeque<Sealed>,
-    pub spares: VecDeque<Spare>,
-    pub spare_number: u64,
-}
-
 impl Writer {
     /// Bytes of all segment files, those prepared ahead included.
     pub fn file_bytes(&self) -> u64 {
@@ -152,8 +141,18 @@ impl Writer {
         self.segment_bytes + self.sealed.iter().map(|sealed| sealed.file_bytes).sum::<u64>()
     }
 
-    pub(crate) fn new(disk: Arc<dyn Disk>, options: LogOptions, beginning: Beginning) -> Writer {
-        let Beginning { header, file, segment_bytes, path, sealed, spares, spare_number } = beginning;
+    /// `first` has become an empty segment with this header, which is durable.
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        header: SegmentHeader,
+        first: Spare,
+        sealed: VecDeque<Sealed>,
+        spares: VecDeque<Spare>,
+        spare_number: u64,
+    ) -> Writer {
+        let Spare { file, bytes: segment_bytes, .. } = first;
+        let path = segment::segment_path(&options.dir, header.first);
         let (last, mut pages) = (header.first.before(), Pages::default());
         pages.begin_file(segment_bytes, false);
         Writer {

@@ -17,9 +17,8 @@ pub struct LogFiles {
 }
 
 /// How far a log has come to rest.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hold {
-    #[default]
     Nothing,
     /// It has no capacity and starts no jobs, but still writes what was appended.
     Appends,

@@ -89,10 +89,7 @@ impl Writer {
     /// have to stay.
     pub fn purge(&mut self, recovery_from: Lsn, before: Lsn) -> usize {
         let upto = self.purgeable(recovery_from).unwrap_or(Lsn::ZERO).min(before);
-        while let Some(oldest) = self.sealed.front()
-            && oldest.last < upto
-        {
-            let oldest = self.sealed.pop_front().expect("it has a front");
+        while let Some(oldest) = self.sealed.pop_front_if(|oldest| oldest.last < upto) {
             self.retired.push(oldest.path);
         }
         self.sealed.iter().filter(|sealed| sealed.last < before).count()
