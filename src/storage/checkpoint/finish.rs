@@ -7,7 +7,7 @@ use super::stage::{Stage, StagedShard, is_of_backup, make_empty, remove};
 use super::verify::Verified;
 use crate::binlog::{self, LogOptions, Lsn, RealDisk, Resume, extract};
 use crate::disks::Disks;
-use crate::own_files::at;
+use crate::own_files::{at, shard_name};
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::sync_dir;
@@ -130,8 +130,29 @@ impl Gathered {
         Ok((path, verified))
     }
 
+    /// Writes the manifest, when all that it names is on disk.
+    fn complete(&self) -> Result<(), String> {
+        let mut entries = Vec::new();
+        for file in &self.files {
+            let (entry, path) = (Entry::of(&self.dir, file.clone())?, self.dir.join(file));
+            // RocksDB has synced its own before it used them.
+            if entry.crc32.is_some() {
+                File::open(&path).and_then(|file| file.sync_data()).map_err(at(&path))?;
+            }
+            entries.push(entry);
+        }
+        for shard in (0..self.node.shards).map(|shard| self.dir.join(shard_name(ShardId(shard)))) {
+            // A log without segments has brought no file.
+            fs::create_dir_all(shard.join("log")).map_err(at(&shard))?;
+            for dir in [shard.join("db"), shard.join("log"), shard] {
+                sync_dir(&dir).map_err(at(&dir))?;
+            }
+        }
+        Manifest::new(&self.node, self.time_ms, self.ends.clone(), entries).write(&self.dir)
+    }
+
     fn give_name(&self) -> Result<PathBuf, String> {
-        complete(&self.dir, self.files.clone(), &self.node, (self.time_ms, self.ends.clone()))?;
+        self.complete()?;
         let path = self.target.give_name(&self.dir, self.time_ms)?;
         sync_dir(&self.target.dir).map_err(at(&self.target.dir)).map(|()| path)
     }
@@ -185,32 +206,4 @@ fn move_files(dirs: &[&Path], to: &Path, copied: &dyn Fn(u64, u64) -> bool) -> R
         done += made.map_err(at(&copy))?;
     }
     Ok(())
-}
-
-/// Writes the manifest, when all that it names is on disk.
-fn complete(
-    dir: &Path,
-    files: Vec<PathBuf>,
-    node: &NodeIdentity,
-    (time_ms, ends): (u64, Vec<u64>),
-) -> Result<(), String> {
-    let mut entries = Vec::new();
-    for file in files {
-        let entry = Entry::of(dir, file)?;
-        let path = dir.join(&entry.path);
-        // RocksDB has synced its own before it used them.
-        if entry.crc32.is_some() {
-            File::open(&path).and_then(|file| file.sync_data()).map_err(at(&path))?;
-        }
-        entries.push(entry);
-    }
-    for shard in 0..node.shards {
-        let shard = dir.join(format!("shard-{shard:03}"));
-        // A log without segments has brought no file.
-        fs::create_dir_all(shard.join("log")).map_err(at(&shard))?;
-        [shard.join("db"), shard.join("log"), shard]
-            .iter()
-            .try_for_each(|dir| sync_dir(dir).map_err(at(dir)))?;
-    }
-    Manifest::new(node, time_ms, ends, entries).write(dir)
 }

@@ -116,15 +116,12 @@ impl Entry {
     /// Whether the file is still the same, as far as its size and checksum tell.
     pub fn check(&self, dir: &Path) -> Result<(), String> {
         let now = Entry::of(dir, self.path.clone())?;
-        match now == *self {
-            true => Ok(()),
-            false if now.bytes != self.bytes => {
-                Err(format!("{}: {} bytes, not {}", dir.join(&self.path).display(), now.bytes, self.bytes))
-            }
-            false => {
-                Err(format!("{}: it was changed: its checksum is wrong", dir.join(&self.path).display()))
-            }
-        }
+        let why = match now == *self {
+            true => return Ok(()),
+            false if now.bytes != self.bytes => format!("{} bytes, not {}", now.bytes, self.bytes),
+            false => "it was changed: its checksum is wrong".into(),
+        };
+        Err(format!("{}: {why}", dir.join(&self.path).display()))
     }
 }
 

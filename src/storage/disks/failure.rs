@@ -9,12 +9,11 @@ use super::files;
 use super::{DataDisk, Disks};
 use crate::own_files::at;
 use haypile_base::slot::ShardId;
-use haypile_base::util::files::if_there;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_base::util::{atomic_file, versioned};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -48,32 +47,12 @@ impl LastFailure {
     }
 }
 
-impl Disks {
-    /// Whether a participant that lacks its record of a transaction must go without the effects: it has gone on without
-    /// its failed coordinator, or it has failed itself and lost what the effects build on. The coordinator comes with the
-    /// LSN of the commit record, and the participant with the end of its log at that time.
-    pub fn voids(&self, (coordinator, lsn): (ShardId, u64), (participant, after): (ShardId, u64)) -> bool {
-        let last = self.last_failure();
-        let has_failed = |shard: ShardId| last.shards.contains(&shard.0);
-        last.covers(coordinator, lsn)
-            && (has_failed(coordinator) && !self.are_together(coordinator, participant)
-                || has_failed(participant) && !last.covers(participant, after)
-                || last.replaced_logs.contains(&participant.0))
-    }
-
-    /// Whether two shards have their logs on one disk. If that has failed, neither has gone on without the other.
-    pub fn are_together(&self, one: ShardId, other: ShardId) -> bool {
-        !self.is_lost(one) && !self.is_lost(other) && self.path_of(one) == self.path_of(other)
-    }
-}
-
 pub(super) fn read_last(data_dir: &Path) -> Result<LastFailure, String> {
     let file = data_dir.join(LAST_FAILURE);
-    match fs::read_to_string(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(LastFailure::default()),
-        read => versioned::from_toml(&read.map_err(at(&file))?, FORMAT)
-            .map_err(|why| format!("{}: {why}", file.display())),
-    }
+    let Some(text) = if_there(fs::read_to_string(&file)).map_err(at(&file))? else {
+        return Ok(LastFailure::default());
+    };
+    versioned::from_toml(&text, FORMAT).map_err(at_path(&file))
 }
 
 /// Where marks are kept: in every place that works, since the data directory may be on the disk that has failed.
@@ -97,6 +76,23 @@ pub(super) fn marked(data_dir: &Path, disks: &[DataDisk], mark: &str) -> Result<
 }
 
 impl Disks {
+    /// Whether a participant that lacks its record of a transaction must go without the effects: it has gone on without
+    /// its failed coordinator, or it has failed itself and lost what the effects build on. The coordinator comes with the
+    /// LSN of the commit record, and the participant with the end of its log at that time.
+    pub fn voids(&self, (coordinator, lsn): (ShardId, u64), (participant, after): (ShardId, u64)) -> bool {
+        let last = self.last_failure();
+        let has_failed = |shard: ShardId| last.shards.contains(&shard.0);
+        last.covers(coordinator, lsn)
+            && (has_failed(coordinator) && !self.are_together(coordinator, participant)
+                || has_failed(participant) && !last.covers(participant, after)
+                || last.replaced_logs.contains(&participant.0))
+    }
+
+    /// Whether two shards have their logs on one disk. If that has failed, neither has gone on without the other.
+    pub fn are_together(&self, one: ShardId, other: ShardId) -> bool {
+        !self.is_lost(one) && !self.is_lost(other) && self.path_of(one) == self.path_of(other)
+    }
+
     pub fn last_failure(&self) -> Arc<LastFailure> {
         self.state().last_failure.clone()
     }

@@ -81,8 +81,7 @@ pub fn listed(data_dir: &Path) -> Result<Vec<PathBuf>, String> {
 pub(super) fn read_list(data_dir: &Path, shards: u16) -> Result<List, String> {
     let file = data_dir.join(LIST_FILE);
     let text = fs::read_to_string(&file).map_err(at(&file))?;
-    let mut list: List =
-        versioned::from_toml(&text, FORMAT).map_err(|why| format!("{}: {why}", file.display()))?;
+    let mut list: List = versioned::from_toml(&text, FORMAT).map_err(at_path(&file))?;
     for disk in &mut list.disk {
         disk.shards.retain(|shard| *shard < shards);
         if disk.path == Path::new(DATA_DIR) {
@@ -109,7 +108,7 @@ pub(super) fn write_list(
     };
     let list = List { format: FORMAT, lost: numbers(lost), disk: disks.iter().map(listed).collect() };
     let file = data_dir.join(LIST_FILE);
-    let text = toml::to_string(&list).map_err(|error| format!("{}: {error}", file.display()))?;
+    let text = toml::to_string(&list).map_err(at_path(&file))?;
     let Err(error) = atomic_file::replace(&file, text.as_bytes()) else { return Ok(()) };
     // If the new list has its name already, a start may find either, and so no shard may be written any more.
     if fs::read(&file).is_ok_and(|found| found == text.as_bytes()) {
@@ -145,7 +144,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, String> {
 pub(super) fn raise_format(data_dir: &Path) -> Result<(), String> {
     let file = data_dir.join("haypile.id");
     let text = fs::read_to_string(&file).map_err(at(&file))?;
-    let mut identity: toml::Table = text.parse().map_err(|error| format!("{}: {error}", file.display()))?;
+    let mut identity: toml::Table = text.parse().map_err(at_path(&file))?;
     identity.insert("format".into(), FORMAT_WITH_DISKS.into());
     atomic_file::replace(&file, identity.to_string().as_bytes()).map_err(at(&file))
 }
