@@ -20,11 +20,12 @@ pub use forget::forget;
 
 use haypile_base::invariant;
 use haypile_base::slot::ShardId;
+use haypile_base::util::locked;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// One directory of `data_dirs`, or one that was there and still has shards.
 #[derive(Clone, Debug)]
@@ -136,7 +137,7 @@ impl Disks {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     /// Whether the node has ever had a disk beside its data directory.
@@ -272,7 +273,7 @@ impl Disks {
 
     /// Changes which disks there are or which shards they have: in `disks.toml`, and then here. Blocks.
     fn change(&self, change: impl FnOnce(&mut Vec<DataDisk>) -> Result<(), String>) -> Result<(), String> {
-        let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = locked(&self.changing);
         let mut next = self.all();
         change(&mut next)?;
         let disks_of = |shard| next.iter().filter(|disk| disk.shards.contains(&shard)).count();

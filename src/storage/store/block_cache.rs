@@ -5,9 +5,10 @@
 //! filters, and the shards use the rest for the rows and elements that clients ask for. What RocksDB keeps of each open file
 //! outside the cache comes out of the same line.
 
+use haypile_base::util::locked;
 use rocksdb::Cache;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 /// The capacity changes in steps of this fraction of the line.
 const STEPS: usize = 16;
@@ -55,7 +56,7 @@ impl BlockCache {
 
     /// Notes that the files of one store have changed.
     pub fn resize(&self, before: FileContents, after: FileContents) {
-        let mut all = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = locked(&self.contents);
         all.index_bytes = all.index_bytes + after.index_bytes - before.index_bytes;
         all.data_bytes = all.data_bytes + after.data_bytes - before.data_bytes;
         all.files = all.files + after.files - before.files;
@@ -67,7 +68,7 @@ impl BlockCache {
 
     /// Whether the cache can hold a good part of all data.
     pub fn holds_data(&self) -> bool {
-        holds_data(self.line_bytes, *self.contents.lock().unwrap_or_else(PoisonError::into_inner))
+        holds_data(self.line_bytes, *locked(&self.contents))
     }
 
     /// The part of its line that the cache and the open files take, which may be more than 1. A cache whose capacity was

@@ -14,7 +14,7 @@ use haypile_base::error::Stop;
 use haypile_base::util::locked;
 use haypile_base::value::copied;
 use rocksdb::ReadTier;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// What an element is assumed to take in one file until some have been read. Most collections lie in several files.
 const ELEMENT_GUESS_BYTES: usize = 16;
@@ -116,7 +116,8 @@ impl ColdRead {
     /// About how many bytes of a file the read needs beyond the block that it lacks: negative if they lie before it.
     pub fn read_ahead(&self) -> i64 {
         let [Want::Elements { range, elements_max, bytes_max }] = &self.wanted.0[..] else { return 0 };
-        let (count, bytes) = self.so_far().as_ref().map_or((0, 0), |read| (read.count(), read.bytes()));
+        let (count, bytes) =
+            locked(&self.so_far).as_ref().map_or((0, 0), |read| (read.count(), read.bytes()));
         let each = bytes.checked_div(count).unwrap_or(ELEMENT_GUESS_BYTES);
         let left = (elements_max.saturating_sub(count) * each).min(bytes_max.saturating_sub(bytes)) as i64;
         if range.backward { -left } else { left }
@@ -128,7 +129,7 @@ impl ColdRead {
         elements_max: usize,
         bytes_max: usize,
     ) -> Result<Box<FetchedRange>, StoreError> {
-        let mut so_far = self.so_far();
+        let mut so_far = locked(&self.so_far);
         let mut read =
             so_far.take().filter(|read| read.is_of(range)).unwrap_or_else(|| FetchedRange::new(range));
         let view = View::new(&self.open.db, ReadTier::All, None, true);
@@ -147,9 +148,5 @@ impl ColdRead {
                 Err(StoreError::RocksDb { doing: "reading from disk", cause })
             }
         }
-    }
-
-    fn so_far(&self) -> MutexGuard<'_, Option<Box<FetchedRange>>> {
-        self.so_far.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,7 +16,7 @@ use super::row::Version;
 use super::stale_expiries::StaleExpiries;
 use super::stored::{Reference, Stored};
 use haypile_base::knobs;
-use haypile_base::util::yielding;
+use haypile_base::util::{locked, yielding};
 use rocksdb::ReadOptions;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -24,7 +24,7 @@ use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 /// Enough for a FLUSHALL of 16 databases with 1,024 slots each.
 const LAST_ERASED_MAX: usize = 16_384;
@@ -68,10 +68,10 @@ impl FilterState {
     }
 
     pub fn mark_erased(&self, generations: &[Generation]) {
-        let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut erased = locked(&self.erased);
         Arc::make_mut(&mut erased.generations).extend(generations);
         if knobs::are_on() {
-            let mut last = self.last_erased.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = locked(&self.last_erased);
             last.extend(generations);
             let excess = last.len().saturating_sub(LAST_ERASED_MAX);
             last.drain(..excess);
@@ -80,25 +80,25 @@ impl FilterState {
 
     /// For an assertion: whether one of these generations is among the last that were erased.
     pub fn was_erased(&self, generations: FxHashSet<Generation>) -> bool {
-        let last = self.last_erased.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = locked(&self.last_erased);
         last.iter().any(|erased| generations.contains(erased))
     }
 
     /// Adds freed bytes to the total since `unmark_erased`. Returns that total and the number of erased
     /// generations.
     pub fn note_freed(&self, bytes: u64) -> (u64, usize) {
-        let mut erased = self.erased.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut erased = locked(&self.erased);
         erased.bytes = erased.bytes.saturating_add(bytes);
         (erased.bytes, erased.generations.len())
     }
 
     /// Forgets the erased generations, once no data of them is left.
     pub fn unmark_erased(&self) {
-        *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = ErasedSince::default();
+        *locked(&self.erased) = ErasedSince::default();
     }
 
     fn erased(&self) -> Arc<FxHashSet<Generation>> {
-        self.erased.lock().unwrap_or_else(PoisonError::into_inner).generations.clone()
+        locked(&self.erased).generations.clone()
     }
 
     /// Runs a test against the database. Returns false if the database is not open, so that data is kept when
@@ -108,14 +108,10 @@ impl FilterState {
         guard.upgrade().is_some_and(|db| is_so(&db))
     }
 
-    fn ingesting(&self) -> MutexGuard<'_, Vec<Ingesting>> {
-        self.ingesting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the files may have elements of this key that are newer than its row or its marker.
     fn awaits_row(&self, generation: Generation, name: &[u8]) -> bool {
         let has_key = |memtable: &Arc<Memtable>| memtable.lsn(generation, name).is_some();
-        self.ingesting().iter().any(|memtable| memtable.as_ref().is_none_or(has_key))
+        locked(&self.ingesting).iter().any(|memtable| memtable.as_ref().is_none_or(has_key))
     }
 
     /// Whether an element of this row and version is garbage that no pin keeps.
@@ -124,11 +120,9 @@ impl FilterState {
             // The pins are looked up before the row is read, since one may end as soon as the row is in files, and again
             // afterwards, since one may have begun while the element was in use.
             let before = self.pins.all();
-            let mut read = ReadOptions::default();
-            read.fill_cache(false);
             // The same holds for a marker, which goes only after the row is there.
             !(version.is_unprepared() && has_marker(db, row, version))
-                && is_past(db, &read, row, version)
+                && is_past(db, &uncached(), row, version)
                 && before.iter().chain(&self.pins.all()).all(|pin| pin.allows_removal(row, version, element))
         })
     }
@@ -170,7 +164,7 @@ pub(super) struct IngestGuard {
 
 impl IngestGuard {
     pub fn new(filter_state: &Arc<FilterState>, memtable: Ingesting) -> IngestGuard {
-        filter_state.ingesting().push(memtable.clone());
+        locked(&filter_state.ingesting).push(memtable.clone());
         IngestGuard { filter_state: filter_state.clone(), memtable }
     }
 }
@@ -178,7 +172,7 @@ impl IngestGuard {
 impl Drop for IngestGuard {
     fn drop(&mut self) {
         let address = |memtable: &Ingesting| memtable.as_ref().map(Arc::as_ptr);
-        let mut all = self.filter_state.ingesting();
+        let mut all = locked(&self.filter_state.ingesting);
         if let Some(own) = all.iter().position(|memtable| address(memtable) == address(&self.memtable)) {
             all.swap_remove(own);
         }
@@ -186,14 +180,8 @@ impl Drop for IngestGuard {
 }
 
 pub(super) struct Factory {
-    family: Family,
-    filter_state: Arc<FilterState>,
-}
-
-impl Factory {
-    pub fn new(family: Family, filter_state: Arc<FilterState>) -> Factory {
-        Factory { family, filter_state }
-    }
+    pub family: Family,
+    pub filter_state: Arc<FilterState>,
 }
 
 const NAME: &CStr = c"haypile.garbage";
@@ -242,7 +230,7 @@ impl Filter {
             }
             Family::Time => split_time_key(key).is_some_and(|(expire_ms, generation, name)| {
                 let is_outdated = |db: &Database| self.outdated.contains(db, expire_ms, generation, name);
-                let is_ingesting = !self.filter_state.ingesting().is_empty();
+                let is_ingesting = !locked(&self.filter_state.ingesting).is_empty();
                 self.erased.contains(&generation) || !is_ingesting && self.filter_state.check(is_outdated)
             }),
             Family::Element | Family::Piece => self.is_dead(key),

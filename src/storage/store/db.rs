@@ -13,8 +13,8 @@ use super::erase::{CompactJob, DeadElements, EraseJob};
 use super::files::Files;
 use super::flush::{FlushJob, Form, FrozenMemtable, IngestJob, MemtableFiles};
 use super::ingest::{CopiedFiles, Piece, PrepareIngestJob};
-use super::key::{ElementKey, Family, Generation, Wanted, row_key, system};
-use super::lookup::{Cached, get_element, get_row, reading, slot_entries};
+use super::key::{ElementKey, Family, Generation, Wanted, row_key, split_row_key, system};
+use super::lookup::{Cached, get_element, get_row, reading, slot_entries, uncached};
 use super::memtable::Memtables;
 use super::open_db::{OpenDb, Pin, Setup};
 use super::options::{L0_FILES_MAX, PENDING_MAX_BYTES};
@@ -299,12 +299,9 @@ impl Store {
     pub fn beyond_files(&self) -> Result<Generation, StoreError> {
         let mut beyond = self.lost().beyond();
         for family in self.open.db.existing(Family::OF_SLOTS) {
-            let mut read = ReadOptions::default();
-            read.fill_cache(false);
-            let mut iter = self.open.db.raw_iterator_cf_opt(self.open.family(family), read);
+            let mut iter = self.open.db.raw_iterator_cf_opt(self.open.family(family), uncached());
             iter.seek_to_last();
-            let last =
-                iter.key().and_then(|key| key.first_chunk()).map(|of| Generation(u32::from_be_bytes(*of)));
+            let last = iter.key().and_then(split_row_key).map(|(generation, _)| generation);
             iter.status().map_err(StoreError::of("looking for the last of the slots' data"))?;
             beyond = beyond.max(last.map_or(beyond, Generation::next));
         }

@@ -8,7 +8,7 @@ use super::damage::heal::EntryRange;
 use super::damage::lost::Lost;
 use super::families::Database;
 use super::key::{Family, Generation, row_key, split_element_key, split_row_key, split_time_key, system};
-use super::lookup::{Cached, entry_of, slot_entries};
+use super::lookup::{Cached, entry_of, slot_entries, uncached};
 use super::options;
 use super::rocksdb_format::{FileError, torn_manifest, verify_file};
 use super::row::Row;
@@ -186,8 +186,7 @@ impl Inspected {
         family: Family,
         mut look: impl FnMut(&[u8], &[u8]) -> Result<(), &'static str>,
     ) -> Result<(), StoreError> {
-        let mut read = ReadOptions::default();
-        read.fill_cache(false);
+        let mut read = uncached();
         read.set_readahead_size(READAHEAD_BYTES);
         let mut iter = self.db.raw_iterator_cf_opt(self.db.family(family), read);
         iter.seek_to_first();

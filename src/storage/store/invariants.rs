@@ -3,14 +3,15 @@
 
 use super::files::Files;
 use super::key::{ElementRange, Family, Generation, time_key};
-use super::lookup::slot_entries;
+use super::lookup::{slot_entries, uncached};
+use super::rocksdb_format::coding::take_text;
 use super::row::{Body, Extra, Kind, LOG_ONLY_TAG, ListEnds, PAGE_HAS_PENDING, PAGE_TAG, Row, Version};
 use super::scan::{Step, View};
 use super::tx::Subs;
 use super::{StoreError, varint};
 use haypile_base::error::Stop;
 use haypile_base::limits::{CHECKED_COLLECTION_MAX, CHECKED_PER_FLUSH};
-use rocksdb::{ReadOptions, ReadTier};
+use rocksdb::ReadTier;
 
 /// The elements of one tag: the rest of each sub, and a number.
 type Weights = Vec<(Vec<u8>, u64)>;
@@ -59,10 +60,8 @@ impl Files {
 
     fn check_time_index(&self, generation: Generation, name: &[u8], row: &Row) -> Result<(), StoreError> {
         for expire_ms in row.expire_ms.into_iter().chain(row.field_expire_ms) {
-            let mut read = ReadOptions::default();
-            read.fill_cache(false);
             let key = time_key(expire_ms, generation, name);
-            let found = self.open.db.get_pinned_cf_opt(self.open.family(Family::Time), &key, &read);
+            let found = self.open.db.get_pinned_cf_opt(self.open.family(Family::Time), &key, &uncached());
             let is_found = found.map_err(StoreError::of("reading the time index"))?.is_some();
             assert!(
                 is_found,
@@ -122,25 +121,17 @@ impl Collection<'_> {
 
     fn check_buckets(&self, elements: &Weights) -> Result<(), Stop> {
         const WRONG: &str = "counted buckets have the weight of their elements";
+        let name = self.name.escape_ascii();
         for level in 0..2 {
             let weight = |bucket: &[u8]| bucket.first_chunk().copied().map(u64::from_be_bytes);
             let mut rest = &elements[..];
             for (start, weight) in self.weights(&[3, level], weight)?.iter().rev() {
                 let (before, inside) = rest.split_at(rest.partition_point(|(place, _)| place < start));
                 let stored: u64 = inside.iter().map(|(_, weight)| weight).sum();
-                assert_eq!(
-                    *weight,
-                    stored,
-                    "{WRONG}: {start:?} on level {level} of {}",
-                    self.name.escape_ascii()
-                );
+                assert_eq!(*weight, stored, "{WRONG}: {start:?} on level {level} of {name}");
                 rest = before;
             }
-            assert!(
-                rest.is_empty(),
-                "{WRONG}: level {level} of {} lacks its first",
-                self.name.escape_ascii()
-            );
+            assert!(rest.is_empty(), "{WRONG}: level {level} of {name} lacks its first");
         }
         Ok(())
     }
@@ -165,13 +156,9 @@ fn pending_members(mut index: &[u8]) -> Option<u64> {
     let mut count = 0;
     while let Some((number, rest)) = index.split_first_chunk() {
         index = rest;
-        let mut text = || {
-            let len = varint::take(&mut index).ok()?;
-            index.split_off(..len as usize)
-        };
-        let (_start, _fingerprints) = (text()?, text()?);
+        let (_start, _fingerprints) = (take_text(&mut index)?, take_text(&mut index)?);
         if u16::from_be_bytes(*number) & PAGE_HAS_PENDING != 0 {
-            count += varint::take(&mut text()?).ok()?;
+            count += varint::take(&mut take_text(&mut index)?).ok()?;
         }
     }
     Some(count)

@@ -5,7 +5,7 @@ use super::blobs::BlobKey;
 use super::damage::lost::Lost;
 use super::families::Database;
 use super::key::{
-    ElementKey, Family, Generation, Key, is_piece, prefix, row_key, split_element_key, split_row_key, system,
+    ElementKey, Family, Generation, Key, is_piece, row_key, split_element_key, split_row_key, system,
 };
 use super::operand;
 use super::row::{Row, Version};
@@ -233,13 +233,8 @@ pub(super) fn get_element(
 /// The slot table as last stored.
 pub(super) fn slot_entries(db: &DB) -> Result<Vec<SlotEntry>, StoreError> {
     let mut read = ReadOptions::default();
-    let mut from = prefix(Generation::SYSTEM);
-    from.extend_from_slice(&system::SLOT);
-    read.set_iterate_upper_bound({
-        let mut end = from.to_vec();
-        end[4] += 1;
-        end
-    });
+    let from = row_key(Generation::SYSTEM, &system::SLOT);
+    read.set_iterate_upper_bound(row_key(Generation::SYSTEM, &[system::SLOT[0] + 1]).to_vec());
     let mut iter = db.raw_iterator_opt(read);
     let mut entries = Vec::new();
     iter.seek(&from);
@@ -269,8 +264,7 @@ pub(super) fn is_past(db: &Database, read: &ReadOptions, row: &Key, version: Ver
 /// Whether a marker keeps this version of the key with this row. Returns true if that cannot be read.
 pub(super) fn has_marker(db: &Database, row: &Key, version: Version) -> bool {
     let Some((generation, name)) = split_row_key(row) else { return true };
-    let mut read = ReadOptions::default();
-    read.fill_cache(false);
+    let mut read = uncached();
     read.set_iterate_upper_bound(row_key(generation, BEHIND_PREFIX).to_vec());
     let mut rows = db.raw_iterator_cf_opt(db.family(Family::Row), read);
     rows.seek(row_key(generation, PREFIX));

@@ -20,6 +20,7 @@ use super::sst::{Compressions, SstBuilder};
 use super::system_rows::SystemRows;
 use super::{DIRECTORY_FORMAT, StoreError, WITH_OPERANDS, full_disk, kept_files};
 use haypile_base::util::fast_paths::FastPath;
+use haypile_base::util::locked;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, LIVE_SST_FILES_SIZE, PropName, num_files_at_level};
 use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
@@ -154,7 +155,7 @@ impl OpenDb {
     }
 
     pub fn system_rows(&self) -> MutexGuard<'_, SystemCopy> {
-        self.system_copy.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.system_copy)
     }
 
     /// Whether earlier releases refuse the store already. The format is ingested with the rows, and so after the elements.
@@ -184,7 +185,7 @@ impl OpenDb {
     pub fn adapt_to_files(&self) -> Result<(), StoreError> {
         /// Asking takes some microseconds for each file, so it waits until their size has changed by this fraction.
         const CHANGE: u64 = 32;
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = locked(&self.told);
         let (mut all, file_bytes) = (FileContents::default(), self.sum(LIVE_SST_FILES_SIZE)?);
         if file_bytes.abs_diff(told.1) < told.1 / CHANGE {
             return Ok(());
@@ -205,7 +206,7 @@ impl OpenDb {
     }
 
     pub fn level_sizes(&self, family: Family) -> LevelSizes {
-        self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner)[family as usize]
+        locked(&self.level_sizes)[family as usize]
     }
 
     /// Writes RocksDB's options file if something changes.
@@ -221,7 +222,7 @@ impl OpenDb {
             self.db
                 .set_options_cf(self.family(family), &options)
                 .map_err(StoreError::of("sizing the levels"))?;
-            self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner)[family as usize] = sizes;
+            locked(&self.level_sizes)[family as usize] = sizes;
         }
         Ok(())
     }

@@ -244,7 +244,7 @@ pub(super) fn family_options(
     cf.set_max_bytes_for_level_base(sizes.base);
     cf.set_target_file_size_base(sizes.file);
     cf.set_compaction_pri(CompactionPri::MinOverlappingRatio);
-    cf.set_compaction_filter_factory(Factory::new(family, filter_state.clone()));
+    cf.set_compaction_filter_factory(Factory { family, filter_state: filter_state.clone() });
     set_merge_operator(&mut cf);
     cf.set_periodic_compaction_seconds(garbage_age_max_s(family));
     cf.set_ttl(0);

@@ -7,12 +7,13 @@
 
 use super::families::Database;
 use super::key::{Family, Generation, Key, split_row_key};
-use super::lookup::{Cached, find, is_past};
+use super::lookup::{Cached, find, is_past, uncached};
 use super::memtable::Memtables;
 use super::row::{Row, Version};
-use rocksdb::{ReadOptions, Snapshot};
+use haypile_base::util::locked;
+use rocksdb::Snapshot;
 use rustc_hash::FxHashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The pins of one store.
 #[derive(Default)]
@@ -32,15 +33,14 @@ impl Pins {
     fn begin(&self, state: impl FnOnce() -> Arc<FileSnapshot>, keeps: Keeps) -> Arc<PinEntry> {
         // The snapshot is taken under the lock, so a pin that a filter has not seen is newer than the row
         // that the filter has read.
-        let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pins = locked(&self.0);
         let held = Arc::new(PinEntry { state: state(), keeps });
         pins.push(held.clone());
         held
     }
 
     pub fn end(&self, held: &Arc<PinEntry>) {
-        let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pins.retain(|pin| !Arc::ptr_eq(pin, held));
+        locked(&self.0).retain(|pin| !Arc::ptr_eq(pin, held));
     }
 
     /// The generations that contain rows which a pin lists. The readers of such rows may take a long time.
@@ -51,7 +51,7 @@ impl Pins {
     }
 
     pub fn all(&self) -> Vec<Arc<PinEntry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.0).clone()
     }
 }
 
@@ -113,9 +113,8 @@ impl PinEntry {
             return written.as_ref().and_then(Row::version) != Some(version);
         }
         let FileSnapshot { snapshot, db } = &*self.state;
-        let mut read = ReadOptions::default();
+        let mut read = uncached();
         read.set_snapshot(snapshot);
-        read.fill_cache(false);
         let found = find(db, &db.lost.get(), &read, Family::Element, element);
         matches!(found, Ok(Cached::Found(_))) && is_past(db, &read, row, version)
     }

@@ -10,9 +10,10 @@ use super::pins::Keeps;
 use super::scan::View;
 use bytes::Bytes;
 use haypile_base::invariant;
+use haypile_base::util::locked;
 use rocksdb::{Range, ReadTier};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// The readers created between two flushes. However late they start to read, they see the files without later
 /// memtables, so no flush has to wait for them.
@@ -22,7 +23,7 @@ pub struct ReadersBefore(Arc<Mutex<Option<Pin>>>);
 impl ReadersBefore {
     /// Must be called before RocksDB is given a later memtable.
     pub(super) fn keep_state(&self, open: &Arc<OpenDb>) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = locked(&self.0);
         // No reader joins any more.
         let has_readers = Arc::strong_count(&self.0) > 1;
         // After a repair, these readers read an instance that gets no more files, unless they have a state already.
@@ -37,7 +38,7 @@ impl ReadersBefore {
 
     fn pin(&self, open: &Arc<OpenDb>, keeps: Keeps) -> Pin {
         // Under the lock: no later memtable comes in between.
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = locked(&self.0);
         match &*kept {
             Some(state) if state.is_of(open) => state.share(keeps),
             _ => Pin::new(open.clone(), keeps),
@@ -119,7 +120,7 @@ impl Reader {
         let keys = |rows: &[(Generation, Bytes)]| rows.iter().map(|(of, name)| row_key(*of, name)).collect();
         let state = self.state.get_or_init(|| {
             let keeps = Keeps::Used { rows: rows.map(keys), memtables: self.memtables.clone() };
-            let among = self.among.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let among = locked(&self.among).take();
             match among {
                 Some(readers) => readers.pin(&self.open, keeps),
                 None => Pin::new(self.open.clone(), keeps),

@@ -7,9 +7,8 @@ use super::damage::lost::Lost;
 use super::erase::DeadElements;
 use super::expiries::ExpiryEntry;
 use super::files::Files;
-use super::key::Family;
-use super::key::{Generation, row_key};
-use super::lookup::{Cached, get_row, reading};
+use super::key::{Family, Generation, row_key};
+use super::lookup::{Cached, get_row, uncached};
 use super::memtable::KeyName;
 use super::options::block_bytes;
 use super::row::{Row, Version};
@@ -187,8 +186,7 @@ impl Files {
             passed += 1;
             sample.next_in_index = (passed == INDEX_ENTRIES_MAX).then(entry);
         }
-        let mut read = reading(ReadTier::All);
-        read.fill_cache(false);
+        let read = uncached();
         let mut sizes = RowSizes::default();
         for (expire_ms, generation, name) in picked {
             // The entry may be stale, or be that of a field.

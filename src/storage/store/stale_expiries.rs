@@ -6,8 +6,7 @@
 use super::StoreError;
 use super::families::Database;
 use super::key::{Generation, row_key};
-use super::lookup::{Cached, get_row, slot_entries};
-use rocksdb::ReadOptions;
+use super::lookup::{Cached, get_row, slot_entries, uncached};
 use rustc_hash::FxHashSet;
 use std::time::{Duration, Instant};
 
@@ -60,9 +59,7 @@ impl StaleExpiries {
     ) -> Result<bool, StoreError> {
         // Before the row is read: a copy may get its rows, and then its slot, in between.
         let is_used = self.is_used(db, generation)?;
-        let mut read = ReadOptions::default();
-        read.fill_cache(false);
-        Ok(match get_row(db, &db.lost.get(), &read, &row_key(generation, name))? {
+        Ok(match get_row(db, &db.lost.get(), &uncached(), &row_key(generation, name))? {
             Cached::Found(row) => row.expire_ms != Some(expire_ms) && row.field_expire_ms != Some(expire_ms),
             Cached::Absent => is_used,
             Cached::Miss => false,

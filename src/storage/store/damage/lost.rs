@@ -6,9 +6,10 @@ use crate::store::rocksdb_format::coding::unknown;
 use haypile_base::invariant;
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{if_there, sync_dir};
+use haypile_base::util::locked;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 const FILE: &str = "LOST";
@@ -148,13 +149,13 @@ impl SharedLost {
     #[inline]
     pub fn get(&self) -> Lost {
         match self.has_any.load(Ordering::Acquire) {
-            true => self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            true => locked(&self.latest).clone(),
             false => Lost::default(),
         }
     }
 
     pub fn set(&self, lost: Lost) {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = locked(&self.latest);
         invariant!(
             latest.ranges().fold(lost.clone(), |rest, range| rest.without(range)).is_empty(),
             "the lost ranges of an open store only shrink"

@@ -3,7 +3,8 @@
 
 use super::small_files;
 use crate::store::key::{Generation, Key, prefix};
-use rocksdb::{DB, ReadOptions};
+use crate::store::lookup::uncached;
+use rocksdb::DB;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -15,9 +16,8 @@ pub(in crate::store) struct SystemCopy(pub BTreeMap<Key, Vec<u8>>);
 
 impl SystemCopy {
     pub fn of(db: &DB) -> Result<SystemCopy, rocksdb::Error> {
-        let (mut read, mut all) = (ReadOptions::default(), BTreeMap::new());
+        let (mut read, mut all) = (uncached(), BTreeMap::new());
         read.set_iterate_upper_bound(prefix(Generation::FIRST).to_vec());
-        read.fill_cache(false);
         let mut rows = db.raw_iterator_opt(read);
         rows.seek_to_first();
         while let Some((key, value)) = rows.item() {
