@@ -6,7 +6,7 @@
 use super::StoreError;
 use super::key::{Generation, NAME_MAX_BYTES, element_head, split_element_tail};
 use super::row::{Row, Version};
-use super::scan::View;
+use super::scan::{Scan, View};
 use bytes::Bytes;
 use std::ops::Bound;
 
@@ -57,23 +57,26 @@ impl Entry {
 /// Called with whether the entry is an element, its key and its value; returns false to stop.
 type VisitEntry<'s> = dyn FnMut(bool, &[u8], &[u8]) -> bool + 's;
 
-impl View<'_> {
-    /// Visits all entries of a generation, rows first, until `visit` returns false.
-    pub fn entries(&self, generation: Generation, visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
-        for (element, mut scan) in
-            [(false, self.rows(generation, None).scan), (true, self.all_elements(generation))]
-        {
-            while let Some((key, value)) = scan.next_entry()? {
-                if !visit(element, &key[4..], value) {
-                    return Ok(());
-                }
-            }
+/// Returns false if `visit` wants no more.
+fn visit_all(element: bool, mut scan: Scan<'_>, visit: &mut VisitEntry<'_>) -> Result<bool, StoreError> {
+    while let Some((key, value)) = scan.next_entry()? {
+        if !visit(element, &key[4..], value) {
+            return Ok(false);
         }
-        Ok(())
     }
+    Ok(true)
 }
 
 impl View<'_> {
+    /// Visits all entries of a generation, rows first, until `visit` returns false.
+    pub fn entries(&self, generation: Generation, visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
+        let (rows, elements) = (self.rows(generation, None).scan, self.all_elements(generation));
+        if visit_all(false, rows, visit)? {
+            visit_all(true, elements, visit)?;
+        }
+        Ok(())
+    }
+
     /// Visits all entries of one key: its row, then its elements, including garbage of earlier versions.
     pub fn key_entries(
         &self,
@@ -81,18 +84,9 @@ impl View<'_> {
         name: &[u8],
         visit: &mut VisitEntry<'_>,
     ) -> Result<(), StoreError> {
-        let name_alone = (Bound::Included(name), Bound::Included(name));
-        let mut scan = self.rows_between(generation, name_alone.0, name_alone.1, false).scan;
-        while let Some((key, value)) = scan.next_entry()? {
-            if !visit(false, &key[4..], value) {
-                return Ok(());
-            }
-        }
-        let mut scan = self.elements_of(generation, name);
-        while let Some((key, value)) = scan.next_entry()? {
-            if !visit(true, &key[4..], value) {
-                return Ok(());
-            }
+        let row = self.rows_between(generation, Bound::Included(name), Bound::Included(name), false).scan;
+        if visit_all(false, row, visit)? {
+            visit_all(true, self.elements_of(generation, name), visit)?;
         }
         Ok(())
     }

@@ -145,7 +145,7 @@ impl Store {
 
     /// The part of its line of the memory budget that the block cache takes: from an eighth to a little more than all.
     pub fn block_cache_share(&self) -> f64 {
-        self.open.blocks.share_of_line()
+        self.open.setup.shared.blocks.share_of_line()
     }
 
     /// A reader of the files alone.

@@ -430,8 +430,7 @@ impl BodyReader {
         self.origin
     }
 
-    fn operation(&mut self) -> Result<Operation, BodyError> {
-        let tag = self.byte()?;
+    fn operation(&mut self, tag: u8) -> Result<Operation, BodyError> {
         match tag & OP_MASK {
             OP_PUT | OP_DELETE | OP_PUT_ELEMENT | OP_DELETE_ELEMENT => {
                 self.effect(tag).map(Operation::Effect)
@@ -527,10 +526,6 @@ impl BodyReader {
         u16::try_from(self.number()?).map(Slot).map_err(|_| BodyError("slot too large"))
     }
 
-    fn byte(&mut self) -> Result<u8, BodyError> {
-        if self.rest.is_empty() { Err(ENDS) } else { Ok(self.rest.get_u8()) }
-    }
-
     fn bytes(&mut self) -> Result<Bytes, BodyError> {
         let len = self.number()?;
         match usize::try_from(len) {
@@ -554,10 +549,8 @@ impl Iterator for BodyReader {
     type Item = Result<Operation, BodyError>;
 
     fn next(&mut self) -> Option<Result<Operation, BodyError>> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let operation = self.operation();
+        let tag = self.rest.try_get_u8().ok()?;
+        let operation = self.operation(tag);
         if operation.is_err() {
             self.rest = Bytes::new();
         }

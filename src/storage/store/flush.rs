@@ -156,17 +156,10 @@ impl FlushJob {
     /// `NoRoom` if the disk is full, in which case the job can be run again. Any other error is a disk
     /// failure.
     pub fn run(&self) -> Result<MemtableFiles, WriteError> {
-        let mut made = Default::default();
+        let mut made: [Option<PathBuf>; Family::ALL.len()] = Default::default();
         let written = self.write(&mut made);
-        let [rows, elements, times, pieces, blobs] = made;
-        let files = [
-            (Family::Blob, blobs),
-            (Family::Piece, pieces),
-            (Family::Element, elements),
-            (Family::Time, times),
-            (Family::Row, rows),
-        ];
-        let files: Vec<_> = files.into_iter().filter_map(|(family, path)| Some((family, path?))).collect();
+        let in_order = [Family::Blob, Family::Piece, Family::Element, Family::Time, Family::Row].into_iter();
+        let files: Vec<_> = in_order.filter_map(|of| Some((of, made[of as usize].take()?))).collect();
         let size = |(_, path): &(Family, PathBuf)| path.metadata().map(|file| file.len());
         let file_bytes = files.iter().map(size).sum::<Result<u64, _>>().map_err(|error| error.to_string());
         match written.and_then(|contents| Ok((contents, file_bytes?))) {
@@ -202,12 +195,8 @@ impl FlushJob {
             self.open.large_indexes.applied_to(Family::Blob, builder.lasting(Family::Blob, true).clone())?;
         let file = |family: Family, made| {
             let name = format!("memtable-{}-{}.{}", self.number, self.rewrites, family.name());
-            builder.writer(
-                if family == Family::Blob { &of_blobs } else { builder.fresh(family) },
-                family,
-                name,
-                made,
-            )
+            let options = if family == Family::Blob { &of_blobs } else { builder.fresh(family) };
+            builder.writer(options, family, name, made)
         };
         let (mut rows, mut elements) = (file(Family::Row, rows), file(Family::Element, elements));
         let (mut pieces, mut piece_bytes) = (file(Family::Piece, pieces), 0);
@@ -458,7 +447,7 @@ impl IngestJob {
         self.open.note_system_rows(&self.files.frozen.own_rows);
         self.files.ingest_guard = None;
         self.open.adapt_to_files()?;
-        if self.open.blocks.holds_data() {
+        if self.open.setup.shared.blocks.holds_data() {
             self.warm().or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
         }
         self.adapt_families()?;

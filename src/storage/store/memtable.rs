@@ -377,15 +377,8 @@ impl Memtable {
                     Some(row) => (versions.get(row.as_ref()?.version()?)?, row.as_ref().map(|row| row.kind)),
                     None => (versions.all.last()?, None),
                 };
-                let WrittenVersion { version, elements, is_complete, .. } = of;
-                Some(Collection {
-                    generation,
-                    name,
-                    version: *version,
-                    kind,
-                    elements,
-                    is_complete: *is_complete,
-                })
+                let WrittenVersion { version, ref elements, is_complete, .. } = *of;
+                Some(Collection { generation, name, version, kind, elements, is_complete })
             })
         })
     }

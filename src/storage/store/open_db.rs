@@ -2,7 +2,7 @@
 //! open.
 
 use super::blobs::Blobs;
-use super::block_cache::{BlockCache, FileContents};
+use super::block_cache::FileContents;
 use super::compaction_filter::FilterState;
 use super::damage::lost::Lost;
 use super::damage::system_copy::SystemCopy;
@@ -16,14 +16,14 @@ use super::piece_family::PieceFamily;
 use super::pins::{Keeps, PinEntry};
 use super::rocksdb_format::torn_manifest;
 use super::sizes::{Sizes, count_files};
-use super::sst::{Compressions, SstBuilder};
+use super::sst::SstBuilder;
 use super::system_rows::SystemRows;
 use super::{DIRECTORY_FORMAT, StoreError, WITH_OPERANDS, full_disk, kept_files};
 use haypile_base::util::fast_paths::FastPath;
 use haypile_base::util::locked;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, LIVE_SST_FILES_SIZE, PropName, num_files_at_level};
-use rocksdb::{DB, DBCompressionType, ReadOptions, ReadTier, Snapshot};
+use rocksdb::{DB, ReadOptions, ReadTier, Snapshot};
 use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,6 @@ pub(super) struct OpenDb {
     pub large_indexes: LargeIndexes,
     pub piece_family: PieceFamily,
     pub blobs: Blobs,
-    pub blocks: Arc<BlockCache>,
     /// What the block cache was last told of this store's files, and their size on disk at that time.
     told: Mutex<(FileContents, u64)>,
     /// The size of the obsolete files that the last try to delete them has left.
@@ -104,15 +103,10 @@ impl OpenDb {
             torn_manifest::open_without_tail(dir, || DB::open_cf_descriptors(&database, dir, families()));
         let db = opened.map_err(failed)?.map_err(StoreError::of("opening the store"))?;
         let system_copy = SystemCopy::of(&db).map_err(StoreError::of("reading the system rows"))?;
-        let made = |compression| {
-            Family::ALL
-                .map(|family| options::sst_file_options(family, compression, options, shared, &filter_state))
+        let of_files = |family, compression| {
+            options::sst_file_options(family, compression, options, shared, &filter_state)
         };
-        let new_builder = || {
-            let [fresh, lasting, none] =
-                [DBCompressionType::Lz4, DBCompressionType::Zstd, DBCompressionType::None].map(made);
-            SstBuilder::open(home.join(COPIES), Compressions { fresh, lasting, none }).map(Arc::new)
-        };
+        let new_builder = || SstBuilder::open(home.join(COPIES), of_files).map(Arc::new);
         let sst_builder = sst_builder.map_or_else(new_builder, Ok)?;
         let mut db = Database::new(db, lost);
         opening.finish(&mut db)?;
@@ -128,7 +122,6 @@ impl OpenDb {
             read: reading(ReadTier::All),
             builds_name_tables: FastPath::NameTables.is_on(),
             large_indexes: LargeIndexes::new(options.memtable_target_bytes),
-            blocks: shared.blocks.clone(),
             told: Mutex::default(),
             obsolete_bytes: AtomicU64::new(0),
             usual_sizes,
@@ -200,7 +193,7 @@ impl OpenDb {
             all.files += count_files(&self.db, family)?;
         }
         all.files = all.files.min(self.setup.shared.open_files);
-        self.blocks.resize(told.0, all);
+        self.setup.shared.blocks.resize(told.0, all);
         *told = (all, file_bytes);
         Ok(())
     }
@@ -239,7 +232,7 @@ impl OpenDb {
         matches!(self.db.property_int_value(OLDEST), Ok(Some(oldest)) if (1..sequence).contains(&oldest))
     }
 
-    pub fn count(&self, family: Family, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
+    pub fn count(&self, family: Family, property: &PropName) -> Result<u64, StoreError> {
         let value = self.db.property_int_value_cf(self.family(family), property);
         Ok(value.map_err(StoreError::of(PROPERTY))?.expect("RocksDB has this property"))
     }
@@ -281,11 +274,8 @@ impl OpenDb {
     pub fn system_bytes<const N: usize>(&self, name: &[u8]) -> Result<Option<[u8; N]>, StoreError> {
         let key = row_key(Generation::SYSTEM, name);
         let found = self.db.get_pinned(&key).map_err(StoreError::of("reading the system rows"))?;
-        let Some(found) = found else { return Ok(None) };
-        let bytes: &[u8] = &found;
-        let bytes =
-            bytes.try_into().map_err(|_| StoreError::damaged("one of the system rows", "length", &key))?;
-        Ok(Some(bytes))
+        let damaged = |_| StoreError::damaged("one of the system rows", "length", &key);
+        found.map(|found| <[u8; N]>::try_from(&found[..]).map_err(damaged)).transpose()
     }
 
     /// As `sum`, for a property that takes time for each file. It is asked again only when the files have changed.
@@ -301,12 +291,8 @@ impl OpenDb {
         }
     }
 
-    pub fn sum(&self, property: &rocksdb::properties::PropName) -> Result<u64, StoreError> {
-        let mut sum = 0;
-        for family in self.db.existing(Family::ALL) {
-            sum += self.count(family, property)?;
-        }
-        Ok(sum)
+    pub fn sum(&self, property: &PropName) -> Result<u64, StoreError> {
+        self.db.existing(Family::ALL).map(|family| self.count(family, property)).sum()
     }
 }
 
@@ -314,7 +300,7 @@ impl Drop for OpenDb {
     fn drop(&mut self) {
         self.filter_state.close();
         let (told, _) = *self.told.get_mut().unwrap_or_else(PoisonError::into_inner);
-        self.blocks.resize(told, FileContents::default());
+        self.setup.shared.blocks.resize(told, FileContents::default());
     }
 }
 

@@ -62,17 +62,8 @@ impl Kind {
     }
 
     fn from_byte(byte: u8) -> Option<Kind> {
-        Some(match byte {
-            1 => Kind::String,
-            2 => Kind::Hash,
-            3 => Kind::List,
-            4 => Kind::Set,
-            5 => Kind::SortedSet,
-            6 => Kind::Stream,
-            7 => Kind::Json,
-            8 => Kind::Bloom,
-            _ => return None,
-        })
+        // `ALL` is in the order of the numbers.
+        Kind::ALL.get(usize::from(byte).wrapping_sub(1)).copied()
     }
 }
 

@@ -7,32 +7,31 @@ use super::sst_file::{SstFile, takes_direct_writes};
 use super::stored::{Reference, Stored};
 use haypile_base::util::files::{if_there, remove_if_there};
 use haypile_base::util::yielding;
-use rocksdb::Options;
+use rocksdb::{DBCompressionType as Compression, Options};
 use std::path::{Path, PathBuf};
 
 /// The directory and the options for building files beside a store. `open` empties the directory, so that
 /// files left by a crash do not stay on disk.
 pub(super) struct SstBuilder {
     dir: PathBuf,
-    of: Compressions,
     is_direct: bool,
-}
-
-pub(super) struct Compressions {
     /// For files that compaction rewrites soon.
-    pub fresh: ByFamily,
+    fresh: ByFamily,
     /// For files that may stay as they are.
-    pub lasting: ByFamily,
+    lasting: ByFamily,
     /// For such files of values that do not compress.
-    pub none: ByFamily,
+    none: ByFamily,
 }
 
 /// Options of new files, by `Family`.
-pub(super) type ByFamily = [Options; Family::ALL.len()];
+type ByFamily = [Options; Family::ALL.len()];
 
 impl SstBuilder {
     /// `dir` must hold nothing else: its contents are deleted.
-    pub fn open(dir: PathBuf, of: Compressions) -> Result<SstBuilder, StoreError> {
+    pub fn open(
+        dir: PathBuf,
+        options: impl Fn(Family, Compression) -> Options,
+    ) -> Result<SstBuilder, StoreError> {
         let failed = |error: std::io::Error| StoreError::RocksDb {
             doing: "preparing the directory for new files",
             cause: format!("{}: {error}", dir.display()),
@@ -42,15 +41,17 @@ impl SstBuilder {
         let trial = dir.join("trial");
         let is_direct = takes_direct_writes(&trial);
         discard(&trial);
-        Ok(SstBuilder { dir, of, is_direct })
+        let [fresh, lasting, none] = [Compression::Lz4, Compression::Zstd, Compression::None]
+            .map(|compression| Family::ALL.map(|family| options(family, compression)));
+        Ok(SstBuilder { dir, is_direct, fresh, lasting, none })
     }
 
     pub fn fresh(&self, family: Family) -> &Options {
-        &self.of.fresh[family as usize]
+        &self.fresh[family as usize]
     }
 
     pub fn lasting(&self, family: Family, compresses: bool) -> &Options {
-        let of = if compresses { &self.of.lasting } else { &self.of.none };
+        let of = if compresses { &self.lasting } else { &self.none };
         &of[family as usize]
     }
 

@@ -41,7 +41,7 @@ enum Node {
 }
 
 /// A node with elements. Most searches compare only `heads`, the first bytes of the subs.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 #[repr(C)]
 struct Leaf {
     /// In order.
@@ -317,12 +317,6 @@ pub fn find_sub<'s>(heads: &[u64], sub: &[u8], sub_at: impl Fn(usize) -> &'s [u8
         }
     }
     Err(low)
-}
-
-impl Default for Leaf {
-    fn default() -> Leaf {
-        Leaf { heads: [0; LEAF_WIDTH], places: [0; LEAF_WIDTH], deleted: 0, elements: ArrayVec::new() }
-    }
 }
 
 impl Leaf {
