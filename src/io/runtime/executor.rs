@@ -46,21 +46,17 @@ pub fn spawn_core(
         super::priority::wake_promptly();
         run();
     };
-    let core = thread::Builder::new().name(name.to_owned()).spawn(move || match on {
-        Backend::Uring => match once_freed(|| executor(cpu)) {
-            Ok(executor) => {
-                report(&started, Ok(()));
-                run_alone(&executor, run);
-            }
-            Err(error) => report(&started, Err(error)),
-        },
-        Backend::Epoll => match cpu.map_or(Ok(()), |cpu| pin_current_thread(&[cpu])) {
-            Ok(()) => {
-                report(&started, Ok(()));
-                run();
-            }
-            Err(error) => report(&started, Err(error)),
-        },
+    let core = thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let report = |result: io::Result<()>| started.send(result).expect("spawn_core waits for this");
+        let set_up = match on {
+            Backend::Uring => once_freed(|| executor(cpu)).map(Some),
+            Backend::Epoll => cpu.map_or(Ok(()), |cpu| pin_current_thread(&[cpu])).map(|()| None),
+        };
+        match set_up.inspect(|_| report(Ok(()))) {
+            Ok(Some(executor)) => run_alone(&executor, run),
+            Ok(None) => run(),
+            Err(error) => report(Err(error)),
+        }
     })?;
     start.recv().map_err(|_| io::Error::other("the core's thread ended before it stood"))??;
     Ok(core)
@@ -101,10 +97,6 @@ pub fn once_freed<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
             made => return made,
         }
     }
-}
-
-fn report(started: &mpsc::Sender<io::Result<()>>, result: io::Result<()>) {
-    started.send(result).expect("spawn_core waits for this");
 }
 
 /// What a host lacks for the rings of the cores. The text says what was found, what is needed, and what to do.

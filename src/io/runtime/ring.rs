@@ -42,7 +42,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-pub(super) use kernel::queue_bytes;
+pub(super) use kernel::{PROBE_ENTRIES, probe, queue_bytes};
 
 /// Identifies a socket of one ring while it is open there. Never reused, so a stale id is simply unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -139,14 +139,6 @@ pub struct SocketRing {
     not_send: PhantomData<*const ()>,
 }
 
-/// Length of the ring by which the host is checked.
-pub(super) const PROBE_ENTRIES: u32 = 8;
-
-/// Checks whether this host allows such a ring.
-pub(super) fn probe() -> io::Result<()> {
-    kernel::probe(PROBE_ENTRIES)
-}
-
 impl SocketRing {
     /// Creates a ring for the calling thread.
     pub fn new(on: Backend, limits: RingLimits) -> io::Result<SocketRing> {
@@ -157,7 +149,7 @@ impl SocketRing {
         let mut buffers = RecvBuffers::new(limits.recv_buffers, limits.recv_buffer_bytes)?;
         // SAFETY: they are unmapped only when the kernel has not taken them, here, or has given them back, in `shut_down`.
         unsafe { kernel.lend_buffers(&buffers).inspect_err(|_| buffers.unmap())? };
-        kernel.tick(Pace::Busy, Op::Tick)?;
+        kernel.tick(Pace::Busy)?;
         kernel.watch(doorbell.raw_fd(), Op::Doorbell)?;
         Ok(SocketRing {
             kernel,
@@ -565,7 +557,7 @@ impl SocketRing {
     fn ticked(&mut self, events: &mut Vec<RingEvent>) -> io::Result<()> {
         events.push(RingEvent::Tick);
         self.pace = if mem::take(&mut self.busy_since_tick) { Pace::Busy } else { Pace::Idle };
-        self.kernel.tick(self.pace, Op::Tick)?;
+        self.kernel.tick(self.pace)?;
         for index in 0..self.listeners.len() as u32 {
             self.accept_again(index)?;
         }
@@ -582,7 +574,7 @@ impl SocketRing {
     fn update_pace(&mut self) -> io::Result<()> {
         if self.busy_since_tick && self.pace == Pace::Idle {
             self.pace = Pace::Busy;
-            self.kernel.move_tick(Pace::Busy, Op::Tick, Op::MoveTick)?;
+            self.kernel.move_tick(Pace::Busy)?;
         }
         Ok(())
     }
@@ -627,7 +619,7 @@ impl SocketRing {
         for socket in self.sockets.iter_mut() {
             socket.phase = Phase::Closing;
         }
-        self.kernel.cancel_everything(Op::CancelEverything)?;
+        self.kernel.cancel_everything()?;
         let deadline = Instant::now() + SHUT_DOWN_MAX;
         let mut events = Vec::new();
         while !self.sockets.iter_mut().all(|socket| socket.quiet()) {

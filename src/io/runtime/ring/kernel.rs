@@ -13,8 +13,8 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 use uring::Uring;
 
-pub(in crate::runtime) use uring::queue_bytes;
-pub(super) use uring::{probe, ring_bytes};
+pub(super) use uring::ring_bytes;
+pub(in crate::runtime) use uring::{PROBE_ENTRIES, probe, queue_bytes};
 
 /// How a core waits for its sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,11 +125,8 @@ impl Kernel {
         }
     }
 
-    pub fn cancel_everything(&mut self, op: Op) -> io::Result<()> {
-        match self {
-            Kernel::Uring(uring) => uring.cancel_everything(op),
-            Kernel::Epoll(epoll) => epoll.cancel_everything(),
-        }
+    pub fn cancel_everything(&mut self) -> io::Result<()> {
+        either!(self, kernel => kernel.cancel_everything())
     }
 
     /// Has every write to an eventfd end a `wait`.
@@ -137,17 +134,14 @@ impl Kernel {
         either!(self, kernel => kernel.watch(eventfd, op))
     }
 
-    pub fn tick(&mut self, pace: Pace, op: Op) -> io::Result<()> {
-        match self {
-            Kernel::Uring(uring) => uring.tick(pace, op),
-            Kernel::Epoll(epoll) => epoll.tick(pace),
-        }
+    pub fn tick(&mut self, pace: Pace) -> io::Result<()> {
+        either!(self, kernel => kernel.tick(pace))
     }
 
     /// Reschedules the pending tick, if it has not fired yet.
-    pub fn move_tick(&mut self, pace: Pace, target: Op, op: Op) -> io::Result<()> {
+    pub fn move_tick(&mut self, pace: Pace) -> io::Result<()> {
         match self {
-            Kernel::Uring(uring) => uring.move_tick(pace, target, op),
+            Kernel::Uring(uring) => uring.move_tick(pace),
             Kernel::Epoll(epoll) => epoll.tick(pace),
         }
     }

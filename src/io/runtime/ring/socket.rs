@@ -102,11 +102,7 @@ impl Socket {
 
     /// Whether no operation of this socket is in flight.
     pub fn quiet(&self) -> bool {
-        self.send.is_none() && !self.receiving()
-    }
-
-    pub fn receiving(&self) -> bool {
-        matches!(self.receive, Receive::InFlight | Receive::Ending)
+        self.send.is_none() && !matches!(self.receive, Receive::InFlight | Receive::Ending)
     }
 
     pub fn start_send(&mut self, kernel: &mut Kernel, id: SocketId, buf: Vec<u8>) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! The io_uring: takes entries, returns completions, with one system call for both.
 //!
-//! This module does not know sockets or their state. The user data of an entry is opaque here.
+//! This module does not know sockets or their state.
 
 use super::{Completion, Pace};
 use crate::runtime::enter::{Until, builder, enter, ignore_transient};
@@ -36,9 +36,12 @@ struct Ticks {
 /// Completion queues are longer, because one entry may bring many completions: accepts and receives are multishot.
 const COMPLETIONS_PER_ENTRY: u32 = 4;
 
-/// Checks whether this host allows such a ring, by one with this many entries.
-pub fn probe(entries: u32) -> io::Result<()> {
-    build(entries).map(drop)
+/// Length of the ring by which the host is checked.
+pub const PROBE_ENTRIES: u32 = 8;
+
+/// Checks whether this host allows such a ring.
+pub fn probe() -> io::Result<()> {
+    build(PROBE_ENTRIES).map(drop)
 }
 
 /// Creates a ring with the flags that the sockets need.
@@ -108,8 +111,8 @@ impl Uring {
         self.push(opcode::AsyncCancel::new(target.user_data()).build(), op)
     }
 
-    pub fn cancel_everything(&mut self, op: Op) -> io::Result<()> {
-        self.push(opcode::AsyncCancel2::new(CancelBuilder::any()).build(), op)
+    pub fn cancel_everything(&mut self) -> io::Result<()> {
+        self.push(opcode::AsyncCancel2::new(CancelBuilder::any()).build(), Op::CancelEverything)
     }
 
     /// Completes once for every write to the eventfd.
@@ -117,14 +120,14 @@ impl Uring {
         self.push(opcode::PollAdd::new(Fd(eventfd), libc::POLLIN as u32).multi(true).build(), op)
     }
 
-    pub fn tick(&mut self, pace: Pace, op: Op) -> io::Result<()> {
+    pub fn tick(&mut self, pace: Pace) -> io::Result<()> {
         let after = self.after(pace);
-        self.push(opcode::Timeout::new(after).build(), op)
+        self.push(opcode::Timeout::new(after).build(), Op::Tick)
     }
 
-    pub fn move_tick(&mut self, pace: Pace, target: Op, op: Op) -> io::Result<()> {
+    pub fn move_tick(&mut self, pace: Pace) -> io::Result<()> {
         let after = self.after(pace);
-        self.push(opcode::TimeoutUpdate::new(target.user_data(), after).build(), op)
+        self.push(opcode::TimeoutUpdate::new(Op::Tick.user_data(), after).build(), Op::MoveTick)
     }
 
     fn after(&self, pace: Pace) -> *const Timespec {
@@ -138,7 +141,7 @@ impl Uring {
         let entry = entry.user_data(op.user_data());
         if self.waiting.is_empty()
             && (self.try_push(&entry) || {
-                self.submit()?;
+                self.system_call(Until::Submitted)?;
                 self.try_push(&entry)
             })
         {
@@ -153,10 +156,6 @@ impl Uring {
         // timespecs are boxed and live as long as the ring; sent bytes are vouched for by the caller of
         // `send`; received bytes go to the registered buffers, which outlive the ring's use (`buffers.rs`).
         unsafe { self.uring.submission().push(entry).is_ok() }
-    }
-
-    fn submit(&mut self) -> io::Result<()> {
-        self.system_call(Until::Submitted)
     }
 
     /// Submits the queued entries and runs the work that the kernel has deferred to this thread: the one
