@@ -1,6 +1,6 @@
 //! Commands on the bits of strings.
 
-use super::options::int;
+use super::options::{int, is_second};
 use super::string::string_row;
 use super::{Group, KeyCommand, Keys, Spec, flag};
 use crate::types::bits::{Edit, Run};
@@ -102,6 +102,7 @@ pub const COMMANDS: &[KeyCommand] = &[
     },
 ];
 
+const UNITS: [&str; 2] = ["byte", "bit"];
 const BAD_OFFSET: ClientError = ClientError::fixed("ERR bit offset is not an integer or out of range");
 
 /// Parses a bit offset within Redis's largest value; the memory budget may allow writes less. With `width`, a leading
@@ -147,15 +148,6 @@ fn getbit(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     Ok(Reply::Int(Edit::new(key, row).get(tx, offset, 1)? as i64))
 }
 
-/// Whether a range is given in bits instead of bytes.
-fn unit(args: &Args<'_>, at: usize) -> Result<bool, ClientError> {
-    match (args.is(at, "bit"), args.is(at, "byte")) {
-        (true, _) => Ok(true),
-        (_, true) => Ok(false),
-        _ => Err(ClientError::SYNTAX),
-    }
-}
-
 /// The range `start..=end`, given in bits or bytes; negative positions count from the end.
 fn bits_within(start: i64, end: i64, in_bits: bool, len: u64) -> Run {
     let total = if in_bits { len * 8 } else { len } as i64;
@@ -173,7 +165,7 @@ fn bitcount(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let key = tx.key(args.get(1));
     let (start, end, in_bits) = match args.len() {
         2 => (0, -1, false),
-        4 | 5 => (int(args.get(2))?, int(args.get(3))?, args.len() == 5 && unit(args, 4)?),
+        4 | 5 => (int(args.get(2))?, int(args.get(3))?, args.len() == 5 && is_second(args, 4, UNITS)?),
         _ => return Err(ClientError::SYNTAX.into()),
     };
     let Some(row) = string_row(tx, key)? else { return Ok(Reply::Int(0)) };
@@ -195,7 +187,7 @@ fn bitpos(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         return Err(ClientError::SYNTAX.into());
     }
     let start = if args.len() > 3 { int(args.get(3))? } else { 0 };
-    let in_bits = args.len() == 6 && unit(args, 5)?;
+    let in_bits = args.len() == 6 && is_second(args, 5, UNITS)?;
     let end = if args.len() > 4 { int(args.get(4))? } else { -1 };
     let Some(row) = string_row(tx, key)? else { return Ok(Reply::Int(if bit { -1 } else { 0 })) };
     let run = bits_within(start, end, in_bits, string::len(&row));

@@ -4,7 +4,7 @@
 
 use super::dump::{decoded, put};
 use super::options::int;
-use super::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use super::{KeyCommand, Keys, Spec, flag, key_after_subcommand};
 use crate::types::any;
 use crate::types::dump::{HashField, Refused, Value};
 use haypile_base::error::{ClientError, Stop};
@@ -35,7 +35,7 @@ pub const COMMANDS: &[KeyCommand] = &[
             name: "slotsrestore-async",
             arity: -2,
             flags: WRITES,
-            keys: Keys::Find(second),
+            keys: Keys::Find(key_after_subcommand),
             since: "0.2.0",
             complexity: "O(N) in the number of elements",
             summary: "Takes a key, or a part of one, from a node that moves its slot here",
@@ -44,10 +44,6 @@ pub const COMMANDS: &[KeyCommand] = &[
         run: restore_async,
     },
 ];
-
-fn second(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
-    Ok((args.len() > 2).then_some(KeyArg { arg: 2, table: None }).into_iter().collect())
-}
 
 fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     if !(args.len() - 1).is_multiple_of(3) {

@@ -9,7 +9,7 @@ mod read;
 mod scalars;
 mod write;
 
-use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use super::{Group, Handler, KeyCommand, Keys, Spec, flag, key_after_subcommand};
 use crate::types::json::edits::Edits;
 use crate::types::json::path::Path;
 use crate::types::json::rounds::Order;
@@ -60,7 +60,7 @@ pub const COMMANDS: &[KeyCommand] = &[
     row("json.nummultby", 4, WRITES, "Multiplies the numbers at a path", scalars::nummultby),
     row("json.numpowby", 4, WRITES, "Raises the numbers at a path to a power", scalars::numpowby),
     KeyCommand {
-        spec: Spec { keys: Keys::Find(debug_keys), subcommands: DEBUG_SUBCOMMANDS, ..DEBUG },
+        spec: Spec { keys: Keys::Find(key_after_subcommand), subcommands: DEBUG_SUBCOMMANDS, ..DEBUG },
         run: read::debug,
     },
 ];
@@ -76,10 +76,6 @@ const DEBUG_SUBCOMMANDS: &[Spec] = &[
         ..DEBUG
     },
 ];
-
-fn debug_keys(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
-    Ok((args.len() > 2).then_some(KeyArg { arg: 2, table: None }).into_iter().collect())
-}
 
 const NO_KEY: ClientError =
     ClientError::fixed("ERR could not perform this operation on a key that doesn't exist");

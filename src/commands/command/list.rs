@@ -3,13 +3,12 @@
 //! Parses arguments and builds replies; `types::list` knows how a list is stored.
 
 use super::answer::Answer;
-use super::options::int;
+use super::options::{int, is_second, pop_count, unsigned};
 use super::{Group, KeyCommand, Spec, flag};
 use crate::types::list::{End, List, Search};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number;
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_storage::store::tx::Tx;
 use smallvec::SmallVec;
@@ -232,7 +231,7 @@ pub(super) fn popped(end: End) -> &'static str {
 fn pop(tx: &mut Tx<'_>, args: &Args<'_>, command: &str, end: End) -> Result<Reply, Stop> {
     let count = match args.len() {
         2 => None,
-        3 => Some(at_least(args.get(2), 0, "ERR value is out of range, must be positive")?),
+        3 => Some(pop_count(args.get(2))?),
         _ => return Err(ClientError::wrong_arity(command).into()),
     };
     let key = tx.key(args.get(1));
@@ -248,12 +247,6 @@ fn pop(tx: &mut Tx<'_>, args: &Args<'_>, command: &str, end: End) -> Result<Repl
         Some(_) => Reply::bulks(items),
         None => items.pop().map_or(Reply::Nil, Reply::bulk),
     })
-}
-
-/// Parses a number that must be at least `least`; any other argument gives the error `otherwise`.
-pub(super) fn at_least(arg: &[u8], least: i64, otherwise: &'static str) -> Result<u64, ClientError> {
-    let number = number::parse_i64(arg).filter(|number| *number >= least);
-    number.map(i64::unsigned_abs).ok_or(ClientError::fixed(otherwise))
 }
 
 fn llen(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
@@ -281,11 +274,7 @@ fn lset(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn linsert(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let behind = match (args.is(2, "before"), args.is(2, "after")) {
-        (true, _) => false,
-        (_, true) => true,
-        _ => return Err(ClientError::SYNTAX.into()),
-    };
+    let behind = is_second(args, 2, ["before", "after"])?;
     let key = tx.key(args.get(1));
     let Some(mut list) = List::load(tx, key)? else { return Ok(Reply::Int(0)) };
     if !list.insert(tx, args.get(3), behind, args.get(4))? {
@@ -358,9 +347,9 @@ fn lpos(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
                 .into());
             }
         } else if args.is(at, "count") {
-            count = Some(at_least(value, 0, "ERR COUNT can't be negative")?);
+            count = Some(unsigned(value, "ERR COUNT can't be negative")?);
         } else if args.is(at, "maxlen") {
-            items = at_least(value, 0, "ERR MAXLEN can't be negative")?;
+            items = unsigned(value, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(ClientError::SYNTAX.into());
         }

@@ -3,7 +3,7 @@
 //! A handler cannot wait: the blocking commands return items if there are any, and otherwise what to wait for.
 
 use super::list::{popped, pushed};
-use super::options::{ManyPop, timeout_ms};
+use super::options::{ManyPop, is_second, timeout_ms};
 use super::{Group, KeyCommand, Keys, Spec, flag};
 use crate::types::list::{End, List};
 use bytes::Bytes;
@@ -133,11 +133,7 @@ const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 const TAIL_TO_HEAD: Ends = (End::Tail, End::Head);
 
 fn end(args: &Args<'_>, at: usize) -> Result<End, ClientError> {
-    match (args.is(at, "left"), args.is(at, "right")) {
-        (true, _) => Ok(End::Head),
-        (_, true) => Ok(End::Tail),
-        _ => Err(ClientError::SYNTAX),
-    }
+    Ok(if is_second(args, at, ENDS)? { End::Tail } else { End::Head })
 }
 
 fn ends(args: &Args<'_>) -> Result<Ends, ClientError> {

@@ -314,6 +314,11 @@ impl Spec {
     }
 }
 
+/// The key after a subcommand, if the call is long enough to have one.
+fn key_after_subcommand(args: &Args<'_>) -> Result<KeyArgs, ClientError> {
+    Ok((args.len() > 2).then_some(KeyArg { arg: 2, table: None }).into_iter().collect())
+}
+
 /// Refuses names that are too long for a field, member or group.
 fn name_fits(name: &[u8]) -> Result<&[u8], ClientError> {
     if name.len() <= NAME_MAX_BYTES { Ok(name) } else { Err(ClientError::NAME_TOO_LONG) }

@@ -18,6 +18,22 @@ pub fn int(arg: &[u8]) -> Result<i64, ClientError> {
     number::parse_i64(arg).ok_or(ClientError::NOT_INTEGER)
 }
 
+/// Parses a number that must not be negative; any other argument gives the error `otherwise`.
+pub(super) fn unsigned(arg: &[u8], otherwise: &'static str) -> Result<u64, ClientError> {
+    let number = number::parse_i64(arg).and_then(|number| u64::try_from(number).ok());
+    number.ok_or(ClientError::fixed(otherwise))
+}
+
+/// Parses the count of LPOP, SPOP, ZPOPMIN and the like.
+pub(super) fn pop_count(arg: &[u8]) -> Result<u64, ClientError> {
+    unsigned(arg, "ERR value is out of range, must be positive")
+}
+
+/// Whether argument `at`, which must be one of two words, is the second.
+pub(super) fn is_second(args: &Args<'_>, at: usize, words: [&str; 2]) -> Result<bool, ClientError> {
+    words.iter().position(|word| args.is(at, word)).map(|index| index == 1).ok_or(ClientError::SYNTAX)
+}
+
 /// Parses a table number; it must be below `tables`.
 pub fn table(arg: &[u8], tables: u32) -> Result<TableId, ClientError> {
     let number = i32::try_from(int(arg)?).map_err(|_| {
@@ -215,11 +231,7 @@ impl ManyPop {
     pub fn parse(args: &Args<'_>, at: usize, ends: [&str; 2]) -> Result<ManyPop, ClientError> {
         let keys = ManyPop::numbered(args, at)?;
         let end = keys.end;
-        let second_end = match ends.map(|word| args.is(end, word)) {
-            [true, _] => false,
-            [_, true] => true,
-            _ => return Err(ClientError::SYNTAX),
-        };
+        let second_end = is_second(args, end, ends)?;
         let count = match args.len() - end {
             1 => 1,
             3.. if args.is(end + 1, "COUNT") => positive(args.get(end + 2), "count")?,
@@ -254,8 +266,7 @@ pub(super) fn intersection_limit(args: &Args<'_>, from: usize) -> Result<u64, Cl
         if !args.is(at, "LIMIT") || at + 1 == args.len() {
             return Err(ClientError::SYNTAX);
         }
-        let number = number::parse_i64(args.get(at + 1)).and_then(|limit| u64::try_from(limit).ok());
-        limit = number.ok_or(ClientError::fixed("ERR LIMIT can't be negative"))?;
+        limit = unsigned(args.get(at + 1), "ERR LIMIT can't be negative")?;
     }
     Ok(if limit == 0 { u64::MAX } else { limit })
 }
@@ -356,14 +367,11 @@ impl<'a> Expiry<'a> {
     /// Parses EX, PX, EXAT or PXAT at `index`. The same option may be repeated, but two different ones are an
     /// error.
     fn read_at(self, args: &Args<'a>, index: usize) -> Result<Expiry<'a>, ClientError> {
-        let form = TimeForm::named(args, index);
-        match (form, self) {
-            (Some(form), Expiry::Unsaid) if index + 1 < args.len() => {
-                Ok(Expiry::At(form, args.get(index + 1)))
-            }
-            (Some(form), Expiry::At(before, _)) if form == before && index + 1 < args.len() => {
-                Ok(Expiry::At(form, args.get(index + 1)))
-            }
+        let form = TimeForm::named(args, index).filter(|_| index + 1 < args.len());
+        let new = Expiry::At(form.ok_or(ClientError::SYNTAX)?, args.get(index + 1));
+        match self {
+            Expiry::Unsaid => Ok(new),
+            Expiry::At(before, _) if Some(before) == form => Ok(new),
             _ => Err(ClientError::SYNTAX),
         }
     }

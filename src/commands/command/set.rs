@@ -3,7 +3,7 @@
 use super::answer::{Answer, allow, scan};
 use super::draws::draw;
 use super::look_ups::{in_batches, indexes_of, is_better_read};
-use super::options::{intersection_limit, random_count};
+use super::options::{intersection_limit, pop_count, random_count};
 use super::zset_combine::{Combination, large};
 use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
@@ -182,10 +182,7 @@ fn smembers(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 fn spop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let count = match args.len() {
         2 => None,
-        3 => {
-            let count = number::parse_i64(args.get(2)).and_then(|count| u64::try_from(count).ok());
-            Some(count.ok_or(ClientError::fixed("ERR value is out of range, must be positive"))?)
-        }
+        3 => Some(pop_count(args.get(2))?),
         _ => return Err(ClientError::SYNTAX.into()),
     };
     let Some(mut set) = Set::load(tx, tx.key(args.get(1)))? else {

@@ -6,7 +6,7 @@
 
 use super::answer::{Answer, allow, scan};
 use super::draws::draw;
-use super::options::{ManyPop, int, random_count, timeout_ms};
+use super::options::{ManyPop, pop_count, random_count, timeout_ms};
 use super::{Group, KeyCommand, Keys, flag, name_fits};
 use crate::types::zset::{Places, Scored, SortedSet, Window};
 use foldhash::HashMap;
@@ -149,7 +149,6 @@ const POPPING: &str = "O(log N) for each member taken out";
 
 /// For fewer members, moving each costs less than removing all and adding them again.
 const MOVED_TOGETHER_FROM: usize = 256;
-const NOT_POSITIVE: ClientError = ClientError::fixed("ERR value is out of range, must be positive");
 
 /// A reply with members, and their scores if requested.
 pub(super) fn members(members: Vec<Scored>, with_scores: bool) -> Reply {
@@ -412,7 +411,7 @@ fn popped_at(reverse: bool) -> &'static str {
 fn zpop(tx: &mut Tx<'_>, args: &Args<'_>, reverse: bool) -> Result<Reply, Stop> {
     let count = match args.len() {
         2 => None,
-        3 => Some(int(args.get(2)).ok().and_then(|count| u64::try_from(count).ok()).ok_or(NOT_POSITIVE)?),
+        3 => Some(pop_count(args.get(2))?),
         _ => return Err(ClientError::SYNTAX.into()),
     };
     let Some(mut set) = SortedSet::load(tx, tx.key(args.get(1)))? else {

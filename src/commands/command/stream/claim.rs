@@ -2,7 +2,7 @@
 
 use super::group::idle_since;
 use super::{ONE_KEY, entry_reply, group_of, id, open_consumer};
-use crate::command::{KeyCommand, Spec, flag};
+use crate::command::{KeyCommand, Spec, flag, name_fits};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -122,12 +122,12 @@ fn options(tx: &Tx<'_>, args: &Args<'_>, mut at: usize) -> Result<(Claim, Stream
     }
     // An impossible time is replaced by the current one.
     let delivered_ms = delivered_ms.filter(|ms| (0..=now_ms).contains(ms)).unwrap_or(now_ms).unsigned_abs();
-    let consumer = Bytes::copy_from_slice(id::name(args.get(3))?);
+    let consumer = Bytes::copy_from_slice(name_fits(args.get(3))?);
     Ok((Claim { consumer, until_ms: u64::MAX, delivered_ms, retry_count, force, just_id }, last_id))
 }
 
 fn xclaim(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), id::name(args.get(2))?, "")?;
+    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), name_fits(args.get(2))?, "")?;
     let idle_ms = int_or(args.get(4), "XCLAIM", "min-idle-time")?;
     let ids: Vec<StreamId> = args.iter(5).map_while(|arg| id::id(arg).ok()).collect();
     let (claim, last_id) = options(tx, args, 5 + ids.len())?;
@@ -170,8 +170,8 @@ fn xautoclaim(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         }
         at += 1;
     }
-    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), id::name(args.get(2))?, "")?;
-    let consumer = Bytes::copy_from_slice(id::name(args.get(3))?);
+    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), name_fits(args.get(2))?, "")?;
+    let consumer = Bytes::copy_from_slice(name_fits(args.get(3))?);
     let (until_ms, delivered_ms) = (idle_since(idle_ms, tx.now_ms()), tx.now_ms());
     let claim = Claim { consumer, until_ms, delivered_ms, retry_count: None, force: false, just_id };
     open_consumer(tx, &mut group, &claim.consumer, false)?;

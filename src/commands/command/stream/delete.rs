@@ -1,7 +1,7 @@
 //! XDELEX and XACKDEL: delete entries with regard to the groups that refer to them.
 
 use super::{ONE_KEY, id, references};
-use crate::command::{KeyCommand, Spec, flag};
+use crate::command::{KeyCommand, Spec, flag, name_fits};
 use crate::types::stream::{Groups, References, Stream};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -104,7 +104,7 @@ fn xackdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let stream = Stream::load(tx, tx.key(args.get(1)))?;
     let options = Options::parse(args, 3)?;
     let Some(stream) = stream else { return Ok(options.none_found()) };
-    let name = id::name(args.get(2))?;
+    let name = name_fits(args.get(2))?;
     let mut groups = Groups(match options.references {
         References::Keep => stream.group(tx, name)?.into_iter().collect(),
         _ => stream.groups(tx)?,

@@ -1,8 +1,8 @@
 //! Consumer groups: XGROUP, XACK and XPENDING.
 
-use super::{ONE_KEY, id, no_group, no_group_of_key, open_consumer, wrong_subcommand};
+use super::{ONE_KEY, group_of, id, no_group_of_key, open_consumer, wrong_subcommand};
 use crate::command::options::int;
-use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag, name_fits};
 use crate::types::stream::{Group, PendingRange, Stream};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -162,7 +162,7 @@ fn xgroup(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         return create(tx, args, stream, &options);
     }
     let Some(mut stream) = stream else { return Err(NO_STREAM.into()) };
-    let name = id::name(args.get(3))?;
+    let name = name_fits(args.get(3))?;
     let group = stream.group(tx, name)?;
     if args.is(1, "destroy") && args.len() == 4 {
         let Some(group) = group else { return Ok(Reply::Int(0)) };
@@ -181,9 +181,9 @@ fn xgroup(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         tx.notify(Classes::STREAM, "xgroup-setid", key);
         Reply::Ok
     } else if args.is(1, "createconsumer") && args.len() == 5 {
-        create_consumer(tx, &mut group, id::name(args.get(4))?)?
+        create_consumer(tx, &mut group, name_fits(args.get(4))?)?
     } else if args.is(1, "delconsumer") && args.len() == 5 {
-        let pending = group.delete_consumer(tx, id::name(args.get(4))?)?;
+        let pending = group.delete_consumer(tx, name_fits(args.get(4))?)?;
         if pending.is_some() {
             tx.notify(Classes::STREAM, "xgroup-delconsumer", key);
         }
@@ -217,7 +217,7 @@ fn create(
         Some(stream) => stream,
         None => Stream::new(tx, tx.key(args.get(2)))?,
     };
-    let name = id::name(args.get(3))?;
+    let name = name_fits(args.get(3))?;
     if stream.group(tx, name)?.is_some() {
         return Err(ClientError::fixed("BUSYGROUP Consumer Group name already exists").into());
     }
@@ -239,7 +239,7 @@ fn create_consumer(tx: &mut Tx<'_>, group: &mut Group<'_>, name: &[u8]) -> Resul
 
 fn xack(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let Some(stream) = Stream::load(tx, tx.key(args.get(1)))? else { return Ok(Reply::Int(0)) };
-    let Some(mut group) = stream.group(tx, id::name(args.get(2))?)? else { return Ok(Reply::Int(0)) };
+    let Some(mut group) = stream.group(tx, name_fits(args.get(2))?)? else { return Ok(Reply::Int(0)) };
     let ids = args.iter(3).map(id::id).collect::<Result<Vec<_>, _>>()?;
     let mut acknowledged = 0;
     for id in ids {
@@ -255,13 +255,11 @@ fn xpending(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
         6..=9 => Some(pending_range(args, tx.now_ms())?),
         _ => return Err(ClientError::SYNTAX.into()),
     };
-    let (key, name) = (tx.key(args.get(1)), id::name(args.get(2))?);
-    let stream = Stream::load(tx, key)?;
-    let group = stream.map(|stream| stream.group(tx, name)).transpose()?.flatten();
-    let mut group = group.ok_or_else(|| no_group(key.name, name, ""))?;
+    let (key, name) = (tx.key(args.get(1)), name_fits(args.get(2))?);
+    let (_, mut group) = group_of(tx, key, name, "")?;
     let Some(range) = range else { return summary(tx, &group) };
     if let Some(consumer) = range.consumer
-        && group.consumer(tx, id::name(consumer)?)?.is_none()
+        && group.consumer(tx, name_fits(consumer)?)?.is_none()
     {
         return Ok(Reply::Array(Vec::new()));
     }

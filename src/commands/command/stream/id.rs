@@ -1,11 +1,10 @@
-//! Parses ids of stream entries, and names of groups and consumers.
+//! Parses ids of stream entries.
 
 use haypile_base::error::ClientError;
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number::{parse_i64, parse_unsigned};
 use haypile_base::resp::reply::Reply;
 use haypile_base::util::until_zero;
-use haypile_storage::store::NAME_MAX_BYTES;
 use haypile_storage::store::row::StreamId;
 use std::ops::Range;
 
@@ -62,11 +61,6 @@ pub fn end(arg: &[u8]) -> Result<StreamId, ClientError> {
         [b'(', arg @ ..] if !arg.is_empty() => parts(arg, u64::MAX)?.previous().ok_or(FIRST),
         arg => id_or_end(arg, u64::MAX),
     }
-}
-
-/// Parses the name of a group or consumer.
-pub fn name(arg: &[u8]) -> Result<&[u8], ClientError> {
-    if arg.len() <= NAME_MAX_BYTES { Ok(arg) } else { Err(ClientError::NAME_TOO_LONG) }
 }
 
 pub fn reply(id: StreamId) -> Reply {

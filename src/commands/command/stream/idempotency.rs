@@ -2,7 +2,7 @@
 
 use super::{ONE_KEY, id};
 use crate::command::options::int;
-use crate::command::{KeyCommand, Spec, flag};
+use crate::command::{KeyCommand, Spec, flag, name_fits};
 use crate::types::producers::{DURATION_MAX_S, MAX_SIZE_MAX};
 use crate::types::stream::Stream;
 use haypile_base::error::{ClientError, Stop};
@@ -63,7 +63,7 @@ impl<'a> Idempotent<'a> {
             true => {
                 Err(ClientError::new(format!("ERR syntax error, {option} requires a non-empty {what} ID")))
             }
-            false => id::name(arg),
+            false => name_fits(arg),
         };
         let producer = not_empty(args.get(at + 1), "producer")?;
         Ok(Some(Idempotent { producer, id: id.map(|id| not_empty(id, "idempotent")).transpose()? }))
@@ -107,7 +107,7 @@ fn xcfgset(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn xidmprecord(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let entry = id::id(args.get(4))?;
-    let (producer, id) = (id::name(args.get(2))?, id::name(args.get(3))?);
+    let (producer, id) = (name_fits(args.get(2))?, name_fits(args.get(3))?);
     if producer.is_empty() {
         return Err(ClientError::fixed("ERR producer ID must be non-empty").into());
     }

@@ -2,7 +2,7 @@
 
 use super::{ONE_KEY, entries_reply, entry_reply, id, no_group_of_key, wrong_subcommand};
 use crate::command::options::int;
-use crate::command::{KeyCommand, Keys, Spec, flag};
+use crate::command::{KeyCommand, Keys, Spec, flag, name_fits};
 use crate::types::stream::{Consumer, Group, NODE_ENTRIES, PendingRange, Stream};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -68,7 +68,7 @@ fn xinfo(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     }
     let stream = Stream::load(tx, tx.key(args.get(2)))?.ok_or(ClientError::NO_SUCH_KEY)?;
     if args.is(1, "consumers") && args.len() == 4 {
-        let name = id::name(args.get(3))?;
+        let name = name_fits(args.get(3))?;
         let group = stream.group(tx, name)?.ok_or_else(|| no_group_of_key(args.get(2), name))?;
         consumers(tx, &group)
     } else if args.is(1, "groups") && args.len() == 3 {

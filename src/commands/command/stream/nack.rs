@@ -2,7 +2,7 @@
 
 use super::{ONE_KEY, group_of, id};
 use crate::command::options::int;
-use crate::command::{KeyCommand, Spec, flag};
+use crate::command::{KeyCommand, Spec, flag, name_fits};
 use crate::types::stream::{DELIVERIES_MAX, Pending};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
@@ -77,7 +77,7 @@ impl Options {
 }
 
 fn xnack(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), id::name(args.get(2))?, "")?;
+    let (stream, mut group) = group_of(tx, tx.key(args.get(1)), name_fits(args.get(2))?, "")?;
     let options = Options::parse(args)?;
     let mut released = 0;
     for id in options.ids {

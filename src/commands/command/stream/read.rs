@@ -4,7 +4,7 @@
 
 use super::{ONE_KEY, entries_reply, entry_reply, group_of, id, open_consumer, reclaim};
 use crate::command::options::{int, unbounded_timeout_ms};
-use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use crate::command::{KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag, name_fits};
 use crate::types::stream::{Group, Pending, PendingRange, Stream};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -110,8 +110,8 @@ impl<'a> ReadOptions<'a> {
             return Err(ClientError::fixed("ERR Missing GROUP option for XREADGROUP"));
         }
         if let Some((group, consumer)) = options.group {
-            id::name(group)?;
-            id::name(consumer)?;
+            name_fits(group)?;
+            name_fits(consumer)?;
         }
         Ok(options)
     }
