@@ -9,7 +9,7 @@ use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
-use haypile_base::resp::number;
+use haypile_base::resp::number::{self, LongDouble};
 use haypile_base::resp::reply::{Reply, Shape};
 use haypile_storage::store::tx::Tx;
 use std::borrow::Cow;
@@ -212,23 +212,15 @@ fn hincrby(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn hincrbyfloat(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let increment = args.get(3);
-    // The increment is first added to zero, which checks that it is a finite number.
-    number::add_float(b"0", increment).map_err(|error| {
-        if error == ClientError::NOT_FLOAT {
-            error
-        } else {
-            ClientError::fixed("ERR value is NaN or Infinity")
-        }
-    })?;
+    let LongDouble::Finite(_) = LongDouble::parse(increment).ok_or(ClientError::NOT_FLOAT)? else {
+        return Err(ClientError::fixed("ERR value is NaN or Infinity").into());
+    };
     let mut hash = Hash::open(tx, tx.key(args.get(1)))?;
     let field = name_fits(args.get(2))?;
     let value = hash.get(tx, field)?.unwrap_or_else(|| Bytes::from_static(b"0"));
-    let sum = number::add_float(&value, increment).map_err(|error| {
-        if error == ClientError::NOT_FLOAT {
-            ClientError::fixed("ERR hash value is not a float")
-        } else {
-            error
-        }
+    let sum = number::add_float(&value, increment).map_err(|error| match LongDouble::parse(&value) {
+        None => ClientError::fixed("ERR hash value is not a float"),
+        Some(_) => error,
     })?;
     hash.set(tx, field, &sum, FieldExpiry::Keep)?;
     hash.save(tx)?;
