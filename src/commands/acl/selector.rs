@@ -103,13 +103,10 @@ impl Selector {
 
     /// `+@all` or `-@all`.
     pub fn set_all(&mut self, allow: bool) {
-        *self = Selector {
-            from_all: allow,
-            except: Vec::new(),
-            first_words: Vec::new(),
-            rules: Vec::new(),
-            ..std::mem::take(self)
-        };
+        self.from_all = allow;
+        self.except.clear();
+        self.first_words.clear();
+        self.rules.clear();
     }
 
     /// Allows or forbids a command with its subcommands.

@@ -112,7 +112,7 @@ impl Condition {
         let mut condition = Condition::default();
         for index in 3..args.len() {
             if !condition.add(args, index) {
-                return Err(unsupported(args.get(index)));
+                return Err(ClientError::new(format!("ERR Unsupported option {}", quoted(args.get(index)))));
             }
         }
         condition.check().map(|()| condition)
@@ -139,10 +139,6 @@ impl Condition {
             None => !self.xx && !self.gt,
         }
     }
-}
-
-fn unsupported(option: &[u8]) -> ClientError {
-    ClientError::new(format!("ERR Unsupported option {}", quoted(option)))
 }
 
 /// The reply of TTL: -2 if the key does not exist, -1 if it has no expiry. Seconds are rounded to the nearest.

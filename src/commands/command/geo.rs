@@ -4,14 +4,13 @@
 
 use super::{Group, KeyCommand, Keys, Spec, flag};
 use crate::types::geo::{self, Position};
-use crate::types::zset::{ScoreRange, SortedSet, VisitMember};
+use crate::types::zset::SortedSet;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
 use haypile_base::resp::number;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
 use search::{Form, georadius_keys, search};
-use std::ops::Range;
 
 mod search;
 
@@ -179,10 +178,7 @@ fn geodist(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 }
 
 fn geohash(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
-    each_position(tx, args, |place| match place {
-        Some(place) => Reply::bulk(place.geohash().to_vec()),
-        None => Reply::Nil,
-    })
+    each_position(tx, args, |place| place.map_or(Reply::Nil, |place| Reply::bulk(place.geohash().to_vec())))
 }
 
 fn geopos(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
@@ -232,17 +228,6 @@ fn position_of(
         Some(set) => Ok(set.score(tx, member)?.map(Position::of_score)),
         None => Ok(None),
     }
-}
-
-/// Calls `visit` with the members in a range of scores, ascending, until it returns false.
-fn within(
-    tx: &mut Tx<'_>,
-    set: &SortedSet<'_>,
-    range: &Range<f64>,
-    visit: &mut VisitMember<'_>,
-) -> Result<(), Stop> {
-    let range = ScoreRange { min: range.start, min_open: false, max: range.end, max_open: true };
-    set.by_score(tx, &range, false, visit)
 }
 
 #[cfg(test)]

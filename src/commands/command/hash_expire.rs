@@ -158,12 +158,11 @@ fn persist(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 fn drop_expired(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     // The key may have been replaced by another type.
-    let hash = match Hash::load(tx, tx.key(args.get(1))) {
+    let mut hash = match Hash::load(tx, tx.key(args.get(1))) {
         Ok(Some(hash)) => hash,
         Ok(None) | Err(Stop::Client(_)) => return Ok(Reply::Int(0)),
         Err(stop) => return Err(stop),
     };
-    let mut hash = hash;
     let dropped = hash.drop_expired(tx, DROP_EXPIRED_MAX)?;
     hash.save(tx)?;
     if dropped > 0 {

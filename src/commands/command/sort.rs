@@ -88,12 +88,12 @@ impl<'a> Options<'a> {
                 options.store = Some(at + 1);
                 at += 1;
             } else if args.is(at, "BY") && left >= 1 {
-                let by = Pattern::new(args.get(at + 1));
+                let by = Pattern(args.get(at + 1));
                 options.unsorted |= !by.names_keys();
                 options.by = Some(by);
                 at += 1;
             } else if args.is(at, "GET") && left >= 1 {
-                options.get.push(Pattern::new(args.get(at + 1)));
+                options.get.push(Pattern(args.get(at + 1)));
                 at += 1;
             } else {
                 return Err(ClientError::SYNTAX);
@@ -138,10 +138,6 @@ impl<'a> Options<'a> {
 struct Pattern<'a>(&'a [u8]);
 
 impl<'a> Pattern<'a> {
-    fn new(pattern: &'a [u8]) -> Pattern<'a> {
-        Pattern(pattern)
-    }
-
     fn names_keys(self) -> bool {
         self.0.contains(&b'*')
     }

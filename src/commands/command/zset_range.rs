@@ -204,7 +204,6 @@ fn score_bound(arg: &[u8]) -> Result<(f64, bool), ClientError> {
 
 fn member_bound(arg: &[u8]) -> Result<Bound<'_>, ClientError> {
     match arg {
-        [b'['] => Ok(Bound::Included(b"")),
         [b'[', member @ ..] => Ok(Bound::Included(member)),
         [b'(', member @ ..] => Ok(Bound::Excluded(member)),
         // Like in Redis, a zero byte ends the argument.

@@ -302,7 +302,8 @@ pub(crate) fn add_library(all: &mut Libraries, code: Bytes, replace: bool) -> Re
 }
 
 pub(crate) fn add_libraries(all: &mut Libraries, payload: &[u8], policy: Policy) -> Result<(), ClientError> {
-    with_engine(|engine| restore(all, payload, policy, engine))?
+    let max_bytes = limits::SCRIPT_MEMORY_MAX_BYTES as u64;
+    with_engine(|engine| all.restore(payload, policy, max_bytes, engine, &mut Loading { log }, &loading()))?
 }
 
 /// The libraries in a payload of FUNCTION DUMP. The code of those that `known` has is not run again.
@@ -329,16 +330,6 @@ pub fn restore_libraries(payload: &[u8], policy: Policy) -> Result<(), ClientErr
 /// It cannot be read, or is damaged.
 pub fn keep_libraries_in(file: PathBuf) -> Result<(), String> {
     registry::keep_libraries_in(file, |all, content| add_libraries(all, content, Policy::Flush))
-}
-
-fn restore(
-    all: &mut Libraries,
-    payload: &[u8],
-    policy: Policy,
-    engine: &mut Engine,
-) -> Result<(), ClientError> {
-    let max_bytes = limits::SCRIPT_MEMORY_MAX_BYTES as u64;
-    all.restore(payload, policy, max_bytes, engine, &mut Loading { log }, &loading())
 }
 
 fn loading() -> Kill {

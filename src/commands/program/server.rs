@@ -15,7 +15,7 @@ use haypile_storage::store::tx::Tx;
 /// They use no key, or all of them.
 const HANDLERS: &[(&str, Keys, Handler)] = &[
     ("dbsize", ALL_KEYS, tables::dbsize),
-    ("echo", Keys::None, |_, args| Ok(text(args, 1))),
+    ("echo", Keys::None, |_, args| Ok(Reply::copied(args.get(1)))),
     ("flushall", ALL_KEYS, tables::flushall),
     ("flushdb", ALL_KEYS, tables::flushdb),
     ("haypile-at", Keys::None, happened_at),
@@ -38,14 +38,10 @@ pub fn inside(spec: &'static Spec) -> Option<KeyCommand> {
     Some(KeyCommand { spec: Spec { keys: *keys, ..*spec }, run: *run })
 }
 
-fn text(args: &Args<'_>, at: usize) -> Reply {
-    Reply::copied(args.get(at))
-}
-
 fn ping(_: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     match args.len() {
         1 => Ok(Reply::Simple("PONG")),
-        2 => Ok(text(args, 1)),
+        2 => Ok(Reply::copied(args.get(1))),
         _ => Err(ClientError::wrong_arity("ping").into()),
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! The six commands differ in where centre, shape and destination key are among the arguments.
 
-use super::{coordinates, distance, position, position_of, unit_m, within};
+use super::{coordinates, distance, position, position_of, unit_m};
 use crate::command::answer::allow;
 use crate::command::options::int;
 use crate::command::{KeyArg, KeyArgs};
 use crate::types::geo::{self, Area, Position, Shape};
 use crate::types::sorter::Sorter;
-use crate::types::zset::SortedSet;
 use crate::types::zset::builder::Builder;
+use crate::types::zset::{ScoreRange, SortedSet};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -177,11 +177,8 @@ impl<'a> Search<'a> {
         place_of: &mut PositionOf<'_>,
     ) -> Result<usize, Stop> {
         let left = args.len() - at - 1;
-        let (has_box, has_circle) = match self.shape {
-            Some((Shape::Box { .. }, _)) => (true, false),
-            Some((Shape::Circle { .. }, _)) => (false, true),
-            _ => (false, false),
-        };
+        let has_box = matches!(self.shape, Some((Shape::Box { .. }, _)));
+        let has_circle = matches!(self.shape, Some((Shape::Circle { .. }, _)));
         match args.get(at).to_ascii_lowercase().as_slice() {
             b"bypolygon" if left >= 2 && self.centre_by.is_none() && !has_box && !has_circle => {
                 self.vertices = polygon(args, at + 1)?;
@@ -276,7 +273,8 @@ impl<'a> Search<'a> {
             if left == 0 {
                 break;
             }
-            within(tx, set, &range, &mut |member, score| {
+            let range = ScoreRange { min: range.start, min_open: false, max: range.end, max_open: true };
+            set.by_score(tx, &range, false, &mut |member, score| {
                 let place = Position::of_score(score);
                 if (self.vertices.is_empty() || geo::encloses(&self.vertices, place))
                     && let Some(distance_m) = area.distance_m(place)

@@ -13,14 +13,10 @@ use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
 use std::ops::Range;
 
-fn change<'a>(args: &Args<'a>, event: &'static str) -> Result<Change<'a>, ClientError> {
-    Ok(Change {
-        key: args.get(1),
-        path: path_at(args, 2)?,
-        kind: Type::Array,
-        order: Order::InnerFirst,
-        event,
-    })
+/// `at`: the argument with the path.
+fn change<'a>(args: &Args<'a>, at: usize, event: &'static str) -> Result<Change<'a>, ClientError> {
+    let path = path_at(args, at)?;
+    Ok(Change { key: args.get(1), path, kind: Type::Array, order: Order::InnerFirst, event })
 }
 
 fn int_or(args: &Args<'_>, at: usize, default: i64) -> Result<i64, ClientError> {
@@ -75,7 +71,7 @@ fn add(tx: &mut Tx<'_>, args: &Args<'_>, index: Option<i64>, event: &'static str
     let joined = values.join(&b',');
     let depth = text::depth(&joined);
     let order = if index.is_some() { Order::InnerFirst } else { Order::OuterFirst };
-    Change { order, ..change(args, event)? }.answer(tx, |edits, found, array| {
+    Change { order, ..change(args, 2, event)? }.answer(tx, |edits, found, array| {
         fits_within(found.depth + 1 + depth)?;
         let len = len(array);
         let at = index.map_or(len as i64, |index| if index < 0 { index + len as i64 } else { index });
@@ -95,13 +91,7 @@ pub fn pop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let has_format = args.len() > 3 && args.is(2, "format");
     let (format, at) = if has_format { (Format::named(args.get(3))?, 4) } else { (Format::Strings, 2) };
     at_most(args, at + 2)?;
-    let change = Change {
-        path: path_at(args, at)?,
-        key: args.get(1),
-        kind: Type::Array,
-        order: Order::InnerFirst,
-        event: "json.arrpop",
-    };
+    let change = change(args, at, "json.arrpop")?;
     if format == Format::String {
         return Err(WRONG_FORMAT.into());
     } else if format != Format::Strings && change.path.is_legacy {
@@ -121,7 +111,7 @@ pub fn pop(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
 
 pub fn trim(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let (start, stop) = (int(args.get(3))?, int(args.get(4))?);
-    change(args, "json.arrtrim")?.answer(tx, |edits, found, array| {
+    change(args, 2, "json.arrtrim")?.answer(tx, |edits, found, array| {
         let len = len(array);
         let kept = Some(nearest(start, len)..nearest(stop, len) + 1);
         let kept = kept.filter(|kept| len > 0 && start < len as i64 && !kept.is_empty()).unwrap_or(0..0);

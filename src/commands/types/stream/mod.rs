@@ -179,24 +179,6 @@ impl<'k> Stream<'k> {
         pairs: u64,
         texts: impl Iterator<Item = &'t [u8]>,
     ) -> Result<(), Stop> {
-        self.put_entry(tx, id, pairs, texts)?;
-        if self.len == 0 {
-            self.head.first_id = id;
-        }
-        self.len += 1;
-        self.head.last_id = id;
-        // XSETID accepts any number, so it may overflow.
-        self.head.entries_added = self.head.entries_added.wrapping_add(1);
-        Ok(())
-    }
-
-    fn put_entry<'t>(
-        &mut self,
-        tx: &mut Tx<'_>,
-        id: StreamId,
-        pairs: u64,
-        texts: impl Iterator<Item = &'t [u8]>,
-    ) -> Result<(), Stop> {
         let mut packed = Vec::with_capacity(FEW_BYTES);
         put_number(&mut packed, pairs);
         texts.for_each(|text| put_text(&mut packed, text));
@@ -205,6 +187,13 @@ impl<'k> Stream<'k> {
         let mut place = PieceLocation { key, version, next_piece: &mut self.head.next_piece };
         value::encode(tx, &mut place, &packed, None, &mut stored)?;
         self.elements.put(tx, &sub::with_id(sub::entries(), id), stored);
+        if self.len == 0 {
+            self.head.first_id = id;
+        }
+        self.len += 1;
+        self.head.last_id = id;
+        // XSETID accepts any number, so it may overflow.
+        self.head.entries_added = self.head.entries_added.wrapping_add(1);
         Ok(())
     }
 
