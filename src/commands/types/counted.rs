@@ -116,7 +116,7 @@ impl<'k> Counted<'k> {
         high.weight += weight;
         while low.width > WIDTH_MAX {
             let subs = self.tag_subs(&low.place);
-            let next = self.split(tx, &mut low, subs, |_, value| Ok(((self.weigh)(value)?, 1)))?;
+            let next = self.split(tx, &mut low, subs, self.weigh)?;
             self.put(tx, 0, &low);
             low = next;
             high.width += 1;
@@ -124,8 +124,7 @@ impl<'k> Counted<'k> {
         self.put(tx, 0, &low);
         while high.width > WIDTH_MAX {
             let subs = Subs::new(&sub(0, &high.place), &[TAG, 1]);
-            let next =
-                self.split(tx, &mut high, subs, |_, value| Ok((Bucket::decode(&[], value)?.weight, 1)))?;
+            let next = self.split(tx, &mut high, subs, |value| Ok(Bucket::decode(&[], value)?.weight))?;
             self.put(tx, 1, &high);
             high = next;
         }
@@ -267,7 +266,7 @@ impl<'k> Counted<'k> {
         tx: &mut Tx<'_>,
         bucket: &mut Bucket,
         subs: Subs,
-        weigh: impl Fn(&[u8], &[u8]) -> Result<(u64, u64), Stop>,
+        weigh: impl Fn(&[u8]) -> Result<u64, Stop>,
     ) -> Result<Bucket, Stop> {
         let is_of_buckets = subs.from[0] == TAG;
         let (mut weight, mut width) = (0, 0);
@@ -281,9 +280,8 @@ impl<'k> Counted<'k> {
             if width == WIDTH_CUT - 1 {
                 before = Sub::from_slice(&sub[1..]);
             }
-            let (heavy, wide) = weigh(sub, value)?;
-            weight += heavy;
-            width += wide;
+            weight += weigh(value)?;
+            width += 1;
             Ok(true)
         })?;
         let mut next = Bucket { place: place.ok_or_else(damaged)?, ..bucket.clone() };

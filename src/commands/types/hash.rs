@@ -6,6 +6,7 @@
 use super::expiry_index::{TAG_EXPIRY, expired_subs, expiry_sub};
 use super::map::{INLINE_MAX_BYTES, Map};
 use super::name_range::{FirstNames, Found, NameRange};
+use super::names::Named;
 use super::packed::{Packed, damaged};
 use super::value::{self, PieceLocation, Stored, VALUE_INLINE_MAX_BYTES};
 use bytes::Bytes;
@@ -309,12 +310,15 @@ impl<'k> Hash<'k> {
             }
             Ok(())
         })?;
-        let mut fields = Vec::with_capacity(found.len());
-        for (field, stored) in found {
-            let value = self.read(tx, &stored)?;
-            fields.push((field, value));
+        Ok((next, self.read_values(tx, found)?))
+    }
+
+    /// Replaces the stored form of each value by the value.
+    fn read_values(&self, tx: &mut Tx<'_>, mut fields: Vec<Named>) -> Result<Vec<Named>, Stop> {
+        for (_, value) in &mut fields {
+            *value = self.read(tx, value)?;
         }
-        Ok((next, fields))
+        Ok(fields)
     }
 
     /// As `Map::sample`, without expired fields. There may be more of those than memory holds.
@@ -352,12 +356,7 @@ impl<'k> Hash<'k> {
             0 => self.0.sample(tx, count)?,
             _ => self.sample_living(tx, count)?,
         };
-        let mut fields = Vec::with_capacity(sampled.len());
-        for (field, stored) in sampled {
-            let value = self.read(tx, &stored)?;
-            fields.push((field, value));
-        }
-        Ok(fields)
+        self.read_values(tx, sampled)
     }
 
     /// Deletes up to `most` expired fields, the earliest first, and stores the next expiry time in the row.

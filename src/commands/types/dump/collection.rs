@@ -13,7 +13,7 @@ use std::collections::HashSet;
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
 
-type Texts = Vec<Vec<u8>>;
+pub type Texts = Vec<Vec<u8>>;
 type Scored = Vec<(Vec<u8>, f64)>;
 
 fn differing<T>(members: Vec<T>, name: impl Fn(&T) -> &[u8]) -> Result<Vec<T>, Refused> {
@@ -109,16 +109,13 @@ fn expiry(expire_ms: u64) -> Result<Option<u64>, Refused> {
 
 pub fn list_ziplist(source: &mut Source<'_>) -> Result<Texts, Refused> {
     let blob = source.text()?;
-    let mut list = Texts::new();
-    append(&mut list, source, ziplist::open(&blob)?)?;
-    Ok(list)
+    owned_texts(source, ziplist::open(&blob)?)
 }
 
 pub fn quicklist_ziplists(source: &mut Source<'_>) -> Result<Texts, Refused> {
     let mut list = Texts::new();
     for _ in 0..source.count()? {
-        let blob = source.text()?;
-        append(&mut list, source, ziplist::open(&blob)?)?;
+        list.extend(list_ziplist(source)?);
     }
     Ok(list)
 }
@@ -130,36 +127,28 @@ pub fn quicklist_listpacks(source: &mut Source<'_>) -> Result<Texts, Refused> {
         let blob = source.text()?;
         match form {
             NODE_PLAIN if !blob.is_empty() => list.push(source.keep(blob)?),
-            NODE_PACKED => append(&mut list, source, listpack::open(&blob)?)?,
+            NODE_PACKED => list.extend(owned_texts(source, listpack::open(&blob)?)?),
             _ => return Err(Refused::Content),
         }
     }
     Ok(list)
 }
 
-fn append<'b>(
-    list: &mut Texts,
+pub fn owned_texts<'b>(
     source: &mut Source<'_>,
     items: impl Iterator<Item = Result<Item<'b>, Refused>>,
-) -> Result<(), Refused> {
-    for item in items {
-        list.push(source.keep(item?.text())?);
-    }
-    Ok(())
+) -> Result<Texts, Refused> {
+    items.map(|item| source.keep(item?.text())).collect()
 }
 
 pub fn set_intset(source: &mut Source<'_>) -> Result<Texts, Refused> {
     let blob = source.text()?;
-    let mut set = Texts::new();
-    append(&mut set, source, intset::read(&blob)?.into_iter().map(|int| Ok(Item::Int(int))))?;
-    Ok(set)
+    owned_texts(source, intset::read(&blob)?.into_iter().map(|int| Ok(Item::Int(int))))
 }
 
 pub fn set_listpack(source: &mut Source<'_>) -> Result<Texts, Refused> {
     let blob = source.text()?;
-    let mut set = Texts::new();
-    append(&mut set, source, listpack::open(&blob)?)?;
-    differing_texts(set)
+    owned_texts(source, listpack::open(&blob)?).and_then(differing_texts)
 }
 
 pub fn sorted_set_ziplist(source: &mut Source<'_>) -> Result<Scored, Refused> {

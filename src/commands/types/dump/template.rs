@@ -2,7 +2,7 @@
 //!
 //! A payload has the names before the values. A file has each list of names once, and its hashes refer to it by a number.
 
-use super::item::Item;
+use super::collection::{Texts, owned_texts};
 use super::rest::Source;
 use super::{HashField, Refused, collection, kind, listpack};
 use std::borrow::Cow;
@@ -13,8 +13,6 @@ const NAMES_IN_LISTPACK: u64 = 0;
 const NAMES_ONE_BY_ONE: u64 = 1;
 /// Memory that a name takes beside its bytes.
 const NAME_BYTES: u64 = 48;
-
-type Texts = Vec<Vec<u8>>;
 
 /// Reads a hash that has its own template.
 pub fn read(kind: u8, source: &mut Source<'_>) -> Result<Vec<HashField>, Refused> {
@@ -74,13 +72,6 @@ fn packed_values(source: &mut Source<'_>) -> Result<(u64, Texts), Refused> {
     let mut items = listpack::open(&blob)?;
     let number = items.next().ok_or(Refused::Content)??.int()?;
     Ok((number.cast_unsigned(), owned_texts(source, items)?))
-}
-
-fn owned_texts<'b>(
-    source: &mut Source<'_>,
-    items: impl Iterator<Item = Result<Item<'b>, Refused>>,
-) -> Result<Texts, Refused> {
-    items.map(|item| source.keep(item?.text())).collect()
 }
 
 fn values(source: &mut Source<'_>, count: usize) -> Result<Texts, Refused> {

@@ -4,6 +4,7 @@
 //! that XNACK has released belongs to no consumer, and has only the first.
 //! Knows nothing of the entries' content.
 
+use super::idempotency::numbers;
 use super::{Elements, sub};
 use crate::types::packed::{Packed, damaged};
 use bytes::Bytes;
@@ -348,12 +349,9 @@ impl GroupHead {
     }
 
     pub(super) fn decode(stored: &[u8]) -> Result<GroupHead, Stop> {
-        let mut packed = Packed(stored);
-        let last_id = StreamId::from_be_bytes(packed.array()?);
-        let highest = StreamId::from_be_bytes(packed.array()?);
-        let entries_read = known(packed.u64()?);
-        let (pending, consumers) = (packed.u64()?, packed.u64()?);
-        fully_read(packed, GroupHead { last_id, highest, entries_read, pending, consumers })
+        let [last_ms, last_seq, ms, seq, read, pending, consumers] = numbers(stored)?;
+        let (last_id, highest) = (StreamId { ms: last_ms, seq: last_seq }, StreamId { ms, seq });
+        Ok(GroupHead { last_id, highest, entries_read: known(read), pending, consumers })
     }
 }
 
@@ -364,9 +362,8 @@ impl Consumer {
     }
 
     pub(super) fn decode(stored: &[u8]) -> Result<Consumer, Stop> {
-        let mut packed = Packed(stored);
-        let (seen_ms, active_ms, pending) = (packed.u64()?, known(packed.u64()?), packed.u64()?);
-        fully_read(packed, Consumer { seen_ms, active_ms, pending })
+        let [seen_ms, active_ms, pending] = numbers(stored)?;
+        Ok(Consumer { seen_ms, active_ms: known(active_ms), pending })
     }
 }
 
@@ -393,8 +390,4 @@ impl Pending {
 
 pub(super) fn known(number: u64) -> Option<u64> {
     (number != UNKNOWN).then_some(number)
-}
-
-fn fully_read<T>(rest: Packed<'_>, value: T) -> Result<T, Stop> {
-    if rest.is_empty() { Ok(value) } else { Err(damaged()) }
 }
