@@ -1,7 +1,7 @@
 //! The library `struct`: numbers and strings in binary formats (inf.puc-rio.br/~roberto/struct).
 
 use super::args::Args;
-use super::convert::{number_of, truncated};
+use super::convert::{self, number_of, truncated};
 use super::raised;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
@@ -203,12 +203,12 @@ fn unpack(args: &Args<'_>) -> Result<MultiValue> {
                     let missing = || raised::at_call(args.lua, "format 'c0' needs a previous size");
                     item.size = truncated(size.ok_or_else(missing)?) as usize;
                 }
-                values.push(string(args.lua, take(item.size).ok_or_else(too_short)?)?);
+                values.push(convert::text(args.lua, take(item.size).ok_or_else(too_short)?)?);
             }
             b's' => {
                 let end = memchr::memchr(0, &data[at..]);
                 let end = end.ok_or_else(|| raised::at_call(args.lua, "unfinished string in data"))?;
-                values.push(string(args.lua, &data[at..at + end])?);
+                values.push(convert::text(args.lua, &data[at..at + end])?);
                 item.size = end + 1;
             }
             option => format.control(option)?,
@@ -217,10 +217,6 @@ fn unpack(args: &Args<'_>) -> Result<MultiValue> {
     }
     values.push(Value::Number((at + 1) as f64));
     Ok(MultiValue::from_vec(values))
-}
-
-fn string(lua: &Lua, bytes: &[u8]) -> Result<Value> {
-    lua.create_string(bytes).map(Value::String)
 }
 
 /// The bytes with the lowest first.

@@ -74,7 +74,7 @@ fn value(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
     })
 }
 
-fn text(lua: &Lua, bytes: &[u8]) -> Result<Value> {
+pub fn text(lua: &Lua, bytes: &[u8]) -> Result<Value> {
     lua.create_string(bytes).map(Value::String)
 }
 

@@ -179,12 +179,7 @@ impl Engine {
                 let why = text_of(&why);
                 return Err(ClientError::new(format!("ERR Error {what}: {}", String::from_utf8_lossy(&why))));
             }
-            Err(error) => {
-                return Err(ClientError::new(format!(
-                    "ERR Error registering functions: {}",
-                    raised::plain(&error)
-                )));
-            }
+            Err(error) => return Err(broken(error)),
         };
         let (mut functions, mut callable) = (Vec::new(), HashMap::new());
         for entry in registered.sequence_values::<Table>() {

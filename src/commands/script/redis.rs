@@ -3,13 +3,12 @@
 use super::convert::{digits, error, number_of, to_lua, truncated};
 use super::raised::{Raised, SourceLine, table};
 use super::state::{Ended, RunState};
-use super::{LogLevel, Stopped};
+use super::{LogLevel, Sha, Stopped};
 use haypile_base::resp::args::{Args, Span};
 use haypile_base::resp::encode::general;
 use haypile_base::util::until_zero;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use scoped_tls_hkt::scoped_thread_local;
-use sha1::{Digest, Sha1};
 use std::rc::Rc;
 
 /// The host of the running script, borrowed for the time of the run.
@@ -169,8 +168,7 @@ fn sha1hex(lua: &Lua, args: &MultiValue) -> Result<String> {
     let (Some(value), 1) = (args.front(), args.len()) else {
         return Err(table("ERR wrong number of arguments"));
     };
-    let hash = Sha1::digest(text(lua, value)?);
-    Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(Sha::of(&text(lua, value)?).to_string())
 }
 
 fn log(lua: &Lua, args: &MultiValue) -> Result<()> {

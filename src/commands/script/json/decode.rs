@@ -3,6 +3,7 @@
 use super::{ARRAY_MARK, Config, DEPTH_MAX, Invalid};
 use crate::script::raised::at_call;
 use crate::script::state::RunState;
+use crate::types::json::text::unescaped;
 use haypile_base::resp::number::parse_bound;
 use mlua::{Error, Lua, Result, Table, Value};
 
@@ -196,7 +197,8 @@ impl Decoder<'_> {
                     2 + length
                 }
                 [b'\\', escape, ..] => {
-                    text.push(escaped(*escape).ok_or("invalid escape code")?);
+                    let byte = if *escape == b'/' { Some(b'/') } else { unescaped(*escape) };
+                    text.push(byte.ok_or("invalid escape code")?);
                     2
                 }
                 [byte, ..] => {
@@ -210,18 +212,6 @@ impl Decoder<'_> {
         self.at += 1;
         Ok(text)
     }
-}
-
-fn escaped(escape: u8) -> Option<u8> {
-    Some(match escape {
-        b'"' | b'\\' | b'/' => escape,
-        b'b' => 0x08,
-        b'f' => 0x0c,
-        b'n' => b'\n',
-        b'r' => b'\r',
-        b't' => b'\t',
-        _ => return None,
-    })
 }
 
 /// The character of an escape after its `\u`, which may need a second one, and their length.

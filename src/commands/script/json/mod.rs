@@ -65,57 +65,21 @@ impl Options {
     pub fn reset(&self) {
         self.0.set(DEFAULT);
     }
-
-    fn change(&self, change: impl FnOnce(&mut Config)) {
-        let mut config = self.0.get();
-        change(&mut config);
-        self.0.set(config);
-    }
 }
 
-type Setter = fn(&Options, &Args<'_>) -> Result<MultiValue>;
+/// Its changes count only if it succeeds.
+type Setter = fn(&mut Config, &Args<'_>) -> Result<MultiValue>;
 
 const SETTERS: [(&str, Setter); 8] = [
     ("encode_sparse_array", sparse_array),
-    ("encode_max_depth", |options, args| {
-        let depth = integer(args, 1, options.0.get().encode_depth, (1, i32::MAX), 1)?;
-        options.change(|config| config.encode_depth = depth);
-        one(depth)
-    }),
-    ("decode_max_depth", |options, args| {
-        let depth = integer(args, 1, options.0.get().decode_depth, (1, i32::MAX), 1)?;
-        options.change(|config| config.decode_depth = depth);
-        one(depth)
-    }),
-    ("encode_number_precision", |options, args| {
-        let precision = integer(args, 1, options.0.get().precision, (1, 14), 1)?;
-        options.change(|config| config.precision = precision);
-        one(precision)
-    }),
+    ("encode_max_depth", |config, args| set_integer(args, &mut config.encode_depth, i32::MAX)),
+    ("decode_max_depth", |config, args| set_integer(args, &mut config.decode_depth, i32::MAX)),
+    ("encode_number_precision", |config, args| set_integer(args, &mut config.precision, 14)),
     // Has no effect here.
-    ("encode_keep_buffer", |options, args| {
-        let keep = choice(args, 1, invalid(options.0.get().keep_buffer), false, 1)? != Invalid::Refuse;
-        options.change(|config| config.keep_buffer = keep);
-        one_boolean(keep)
-    }),
-    ("encode_invalid_numbers", |options, args| {
-        let choice = choice(args, 1, options.0.get().encode_invalid, true, 1)?;
-        options.change(|config| config.encode_invalid = choice);
-        match choice {
-            Invalid::Null => Ok(MultiValue::from_vec(vec![Value::String(args.lua.create_string("null")?)])),
-            choice => one_boolean(choice == Invalid::Allow),
-        }
-    }),
-    ("decode_invalid_numbers", |options, args| {
-        let choice = choice(args, 1, options.0.get().decode_invalid, false, 1)?;
-        options.change(|config| config.decode_invalid = choice);
-        one_boolean(choice == Invalid::Allow)
-    }),
-    ("decode_array_with_array_mt", |options, args| {
-        let marks = choice(args, 1, invalid(options.0.get().marks_arrays), false, 1)? != Invalid::Refuse;
-        options.change(|config| config.marks_arrays = marks);
-        one_boolean(marks)
-    }),
+    ("encode_keep_buffer", |config, args| set_boolean(args, &mut config.keep_buffer)),
+    ("encode_invalid_numbers", |config, args| set_invalid(args, &mut config.encode_invalid, true)),
+    ("decode_invalid_numbers", |config, args| set_invalid(args, &mut config.decode_invalid, false)),
+    ("decode_array_with_array_mt", |config, args| set_boolean(args, &mut config.marks_arrays)),
 ];
 
 pub fn library(lua: &Lua, state: &Rc<RunState>, options: &Options) -> Result<Table> {
@@ -135,7 +99,10 @@ pub fn library(lua: &Lua, state: &Rc<RunState>, options: &Options) -> Result<Tab
     library.raw_set("decode", lua.create_function(decode)?)?;
     for (name, set) in SETTERS {
         let own = options.clone();
-        let set = move |lua: &Lua, args: MultiValue| set(&own, &Args::new(lua, &args));
+        let set = move |lua: &Lua, args: MultiValue| {
+            let mut config = own.0.get();
+            set(&mut config, &Args::new(lua, &args)).inspect(|_| own.0.set(config))
+        };
         library.raw_set(name, lua.create_function(set)?)?;
     }
     let run = state.clone();
@@ -151,20 +118,28 @@ fn only<'a>(args: &Args<'a>) -> Result<&'a Value> {
     args.get(1).filter(|_| args.count() == 1).ok_or_else(|| args.wrong(1, "expected 1 argument"))
 }
 
-fn one(number: i32) -> Result<MultiValue> {
-    Ok(MultiValue::from_vec(vec![Value::Number(f64::from(number))]))
+fn set_integer(args: &Args<'_>, option: &mut i32, max: i32) -> Result<MultiValue> {
+    *option = integer(args, 1, *option, (1, max), 1)?;
+    Ok(MultiValue::from_vec(vec![Value::Number(f64::from(*option))]))
 }
 
-fn one_boolean(truth: bool) -> Result<MultiValue> {
-    Ok(MultiValue::from_vec(vec![Value::Boolean(truth)]))
+fn set_boolean(args: &Args<'_>, option: &mut bool) -> Result<MultiValue> {
+    *option = choice(args, 1, invalid(*option), false, 1)? != Invalid::Refuse;
+    Ok(MultiValue::from_vec(vec![Value::Boolean(*option)]))
 }
 
-fn sparse_array(options: &Options, args: &Args<'_>) -> Result<MultiValue> {
-    let mut config = options.0.get();
+fn set_invalid(args: &Args<'_>, option: &mut Invalid, may_be_null: bool) -> Result<MultiValue> {
+    *option = choice(args, 1, *option, may_be_null, 1)?;
+    Ok(MultiValue::from_vec(vec![match *option {
+        Invalid::Null => Value::String(args.lua.create_string("null")?),
+        choice => Value::Boolean(choice == Invalid::Allow),
+    }]))
+}
+
+fn sparse_array(config: &mut Config, args: &Args<'_>) -> Result<MultiValue> {
     config.sparse_convert = choice(args, 1, invalid(config.sparse_convert), false, 3)? != Invalid::Refuse;
     config.sparse_ratio = integer(args, 2, config.sparse_ratio, (0, i32::MAX), 3)?;
     config.sparse_safe = integer(args, 3, config.sparse_safe, (0, i32::MAX), 3)?;
-    options.0.set(config);
     let numbers = [config.sparse_ratio, config.sparse_safe].map(|number| Value::Number(f64::from(number)));
     Ok([Value::Boolean(config.sparse_convert)].into_iter().chain(numbers).collect())
 }
