@@ -79,7 +79,7 @@
 //! | `command` | a specification and a handler for each command on keys | sockets, cores, clocks, RocksDB |
 //! | `acl` | users, their rules, and what the rules allow | how a command arrives or runs |
 //! | `script` | Lua scripts and function libraries, as Redis runs them | how a command runs, what a script may touch |
-//! | `pubsub` | subscriptions, and the order of messages | connections, keys |
+//! | `pubsub` | subscriptions, and the order of messages (`pubsub/mod.rs` follows one) | connections, keys |
 //! | `program` | transactions and scripts, turned into single commands | sessions, cores, where they run |
 //! | `change` | the changes of scripts, functions and users, as data that can be passed on | the registry, other nodes |
 //!
@@ -140,14 +140,6 @@
 //!
 //! When a script has run for `busy-reply-threshold`, the engine refuses the commands that wait for its
 //! latches.
-//!
-//! # A pub/sub message
-//!
-//! Each core has a table of its own subscribers (`pubsub/subscriptions.rs`), and all cores share counters of
-//! the subscriptions on each core (`pubsub/audience.rs`). If no other core has a subscriber, PUBLISH delivers
-//! the message at once. Otherwise the message goes to the first core at the end of the turn, and from there
-//! to every core that has subscribers (`pubsub/publishing.rs`). Each of these reports its number of receivers
-//! to the publisher's core.
 //!
 //! # Invariants
 //!
