@@ -37,17 +37,10 @@
 //!    start a new file, declare it in `command/mod.rs` and add its `COMMANDS` to `ALL` there.
 //!
 //!    ```text
-//!    KeyCommand {
-//!        spec: Spec {
-//!            name: "getdel",
-//!            arity: 2,
-//!            flags: flag::WRITE | flag::FAST | flag::ANSWERS_TOO,
-//!            since: "6.2.0",
-//!            summary: "Returns a key's value and removes the key",
-//!            ..ONE_KEY
-//!        },
-//!        run: getdel,
-//!    },
+//!    Spec::of(ONE_KEY, "getdel", 2, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
+//!        .since("6.2.0")
+//!        .summary("Returns a key's value and removes the key")
+//!        .run(getdel),
 //!    ```
 //!
 //! 3. **Describe its arguments** for COMMAND DOCS, with a line in `SYNTAX` in `src/frontend/admin/syntax.rs`.

@@ -19,87 +19,36 @@ use std::ops::Range;
 const ONE_KEY: Spec = Spec { group: Group::Bitmap, since: "2.2.0", ..super::ONE_KEY };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "setbit",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            summary: "Sets or clears a bit of a value and answers what it was",
-            ..ONE_KEY
-        },
-        run: setbit,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "getbit",
-            arity: 3,
-            flags: flag::READONLY | flag::FAST,
-            summary: "A bit of a value",
-            ..ONE_KEY
-        },
-        run: getbit,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "bitcount",
-            arity: -2,
-            flags: flag::READONLY,
-            since: "2.6.0",
-            complexity: "O(N) in the bytes looked at",
-            summary: "Number of bits that are set",
-            ..ONE_KEY
-        },
-        run: bitcount,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "bitpos",
-            arity: -3,
-            flags: flag::READONLY,
-            since: "2.8.7",
-            complexity: "O(N) in the bytes looked at",
-            summary: "First bit that is set, or clear",
-            ..ONE_KEY
-        },
-        run: bitpos,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "bitop",
-            arity: -4,
-            flags: flag::WRITE | flag::DENYOOM | flag::WHOLE_VALUES,
-            keys: Keys::Span { first: 2, last: -1, step: 1 },
-            since: "2.6.0",
-            complexity: "O(N) in the bytes of all values",
-            summary: "Combines values bit by bit and keeps the result",
-            ..ONE_KEY
-        },
-        run: bitop,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "bitfield",
-            arity: -2,
-            flags: flag::WRITE | flag::DENYOOM,
-            since: "3.2.0",
-            complexity: "O(N) in the operations",
-            summary: "Reads and changes numbers of any width within a value",
-            ..ONE_KEY
-        },
-        run: |tx, args| bitfield(tx, args, false),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "bitfield_ro",
-            arity: -2,
-            flags: flag::READONLY | flag::FAST,
-            since: "6.0.0",
-            complexity: "O(N) in the operations",
-            summary: "Reads numbers of any width within a value",
-            ..ONE_KEY
-        },
-        run: |tx, args| bitfield(tx, args, true),
-    },
+    Spec::of(ONE_KEY, "setbit", 4, flag::WRITE | flag::DENYOOM)
+        .summary("Sets or clears a bit of a value and answers what it was")
+        .run(setbit),
+    Spec::of(ONE_KEY, "getbit", 3, flag::READONLY | flag::FAST).summary("A bit of a value").run(getbit),
+    Spec::of(ONE_KEY, "bitcount", -2, flag::READONLY)
+        .since("2.6.0")
+        .complexity("O(N) in the bytes looked at")
+        .summary("Number of bits that are set")
+        .run(bitcount),
+    Spec::of(ONE_KEY, "bitpos", -3, flag::READONLY)
+        .since("2.8.7")
+        .complexity("O(N) in the bytes looked at")
+        .summary("First bit that is set, or clear")
+        .run(bitpos),
+    Spec::of(ONE_KEY, "bitop", -4, flag::WRITE | flag::DENYOOM | flag::WHOLE_VALUES)
+        .keys(Keys::Span { first: 2, last: -1, step: 1 })
+        .since("2.6.0")
+        .complexity("O(N) in the bytes of all values")
+        .summary("Combines values bit by bit and keeps the result")
+        .run(bitop),
+    Spec::of(ONE_KEY, "bitfield", -2, flag::WRITE | flag::DENYOOM)
+        .since("3.2.0")
+        .complexity("O(N) in the operations")
+        .summary("Reads and changes numbers of any width within a value")
+        .run(|tx, args| bitfield(tx, args, false)),
+    Spec::of(ONE_KEY, "bitfield_ro", -2, flag::READONLY | flag::FAST)
+        .since("6.0.0")
+        .complexity("O(N) in the operations")
+        .summary("Reads numbers of any width within a value")
+        .run(|tx, args| bitfield(tx, args, true)),
 ];
 
 const UNITS: [&str; 2] = ["byte", "bit"];

@@ -1,6 +1,6 @@
 //! The commands on Bloom filters.
 
-use super::{Group, Handler, KeyCommand, flag};
+use super::{Group, Handler, KeyCommand, Spec, flag};
 use crate::types::bloom::Bloom;
 use crate::types::bloom::header::{Hashes, Header};
 use haypile_base::error::{ClientError, Stop};
@@ -15,8 +15,15 @@ use haypile_storage::store::tx::Tx;
 const READS: u32 = flag::READONLY | flag::FAST;
 const ADDS: u32 = flag::WRITE | flag::DENYOOM;
 
+const ONE_KEY: Spec = Spec {
+    group: Group::Bloom,
+    since: "8.0.0",
+    complexity: "O(K) for each item, with K hash functions",
+    ..super::ONE_KEY
+};
+
 const fn row(name: &'static str, arity: i32, flags: u32, summary: &'static str, run: Handler) -> KeyCommand {
-    Group::Bloom.row(name, arity, flags, "8.0.0", "O(K) for each item, with K hash functions", summary, run)
+    Spec::of(ONE_KEY, name, arity, flags).summary(summary).run(run)
 }
 
 #[rustfmt::skip]

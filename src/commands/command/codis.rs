@@ -17,32 +17,18 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 const WRITES: u32 = flag::WRITE | flag::DENYOOM | flag::DANGEROUS;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "slotsrestore",
-            arity: -4,
-            flags: WRITES,
-            keys: Keys::Span { first: 1, last: -3, step: 3 },
-            since: "0.2.0",
-            complexity: "O(N) in the length of the values",
-            summary: "Makes keys from values in serialised form, all or none",
-            ..super::ONE_KEY
-        },
-        run: restore,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "slotsrestore-async",
-            arity: -2,
-            flags: WRITES,
-            keys: Keys::Find(key_after_subcommand),
-            since: "0.2.0",
-            complexity: "O(N) in the number of elements",
-            summary: "Takes a key, or a part of one, from a node that moves its slot here",
-            ..super::ONE_KEY
-        },
-        run: restore_async,
-    },
+    Spec::of(super::ONE_KEY, "slotsrestore", -4, WRITES)
+        .keys(Keys::Span { first: 1, last: -3, step: 3 })
+        .since("0.2.0")
+        .complexity("O(N) in the length of the values")
+        .summary("Makes keys from values in serialised form, all or none")
+        .run(restore),
+    Spec::of(super::ONE_KEY, "slotsrestore-async", -2, WRITES)
+        .keys(Keys::Find(key_after_subcommand))
+        .since("0.2.0")
+        .complexity("O(N) in the number of elements")
+        .summary("Takes a key, or a part of one, from a node that moves its slot here")
+        .run(restore_async),
 ];
 
 fn restore(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

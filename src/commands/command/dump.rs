@@ -18,26 +18,10 @@ const ONE_KEY: Spec =
     Spec { since: "2.6.0", complexity: "O(N) in the length of the value", ..super::ONE_KEY };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "dump",
-            arity: 2,
-            flags: flag::READONLY,
-            summary: "A value in serialised form",
-            ..ONE_KEY
-        },
-        run: dump,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "restore",
-            arity: -4,
-            flags: flag::WRITE | flag::DENYOOM | flag::DANGEROUS,
-            summary: "Makes a key from a value in serialised form",
-            ..ONE_KEY
-        },
-        run: restore,
-    },
+    Spec::of(ONE_KEY, "dump", 2, flag::READONLY).summary("A value in serialised form").run(dump),
+    Spec::of(ONE_KEY, "restore", -4, flag::WRITE | flag::DENYOOM | flag::DANGEROUS)
+        .summary("Makes a key from a value in serialised form")
+        .run(restore),
 ];
 
 fn dump(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

@@ -3,7 +3,7 @@
 //! Expired keys are invisible to every reader. The engine's maintenance deletes them later.
 
 use super::options::{TimeForm, int};
-use super::{Handler, KeyCommand, Spec, flag};
+use super::{Handler, KeyCommand, ONE_KEY, Spec, flag};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -37,33 +37,18 @@ pub const COMMANDS: &[KeyCommand] = &[
     getter("pexpiretime", "7.0.0", "Unix time in milliseconds at which a key expires", |tx, args| {
         remaining(tx, args, TimeForm::UNIX_MILLISECONDS)
     }),
-    KeyCommand {
-        spec: Spec {
-            name: "persist",
-            arity: 2,
-            flags: flag::WRITE | flag::FAST,
-            since: "2.2.0",
-            summary: "Removes a key's time to live",
-            ..ONE_KEY
-        },
-        run: persist,
-    },
+    Spec::of(ONE_KEY, "persist", 2, flag::WRITE | flag::FAST)
+        .since("2.2.0")
+        .summary("Removes a key's time to live")
+        .run(persist),
 ];
 
-const ONE_KEY: Spec = Spec { since: "", ..super::ONE_KEY };
-
 const fn setter(name: &'static str, since: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
-    KeyCommand {
-        spec: Spec { name, arity: -3, flags: flag::WRITE | flag::FAST, since, summary, ..ONE_KEY },
-        run,
-    }
+    Spec::of(ONE_KEY, name, -3, flag::WRITE | flag::FAST).since(since).summary(summary).run(run)
 }
 
 const fn getter(name: &'static str, since: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
-    KeyCommand {
-        spec: Spec { name, arity: 2, flags: flag::READONLY | flag::FAST, since, summary, ..ONE_KEY },
-        run,
-    }
+    Spec::of(ONE_KEY, name, 2, flag::READONLY | flag::FAST).since(since).summary(summary).run(run)
 }
 
 fn expire(tx: &mut Tx<'_>, args: &Args<'_>, command: &str, form: TimeForm) -> Result<Reply, Stop> {

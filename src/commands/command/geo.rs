@@ -29,113 +29,41 @@ const SEARCH: Spec = Spec {
 const STORING: u32 = flag::WRITE | flag::DENYOOM | flag::ANY_VALUES | flag::ANSWERS_TOO | flag::MAY_STORE;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "geoadd",
-            arity: -5,
-            flags: flag::WRITE | flag::DENYOOM,
-            summary: "Adds members with longitude and latitude",
-            ..ONE_KEY
-        },
-        run: geoadd,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "geodist",
-            arity: -4,
-            flags: flag::READONLY,
-            summary: "Distance between two members",
-            ..ONE_KEY
-        },
-        run: geodist,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "geohash",
-            arity: -2,
-            flags: flag::READONLY,
-            summary: "Geohashes of members' places, as geohash.org has them",
-            ..ONE_KEY
-        },
-        run: geohash,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "geopos",
-            arity: -2,
-            flags: flag::READONLY,
-            summary: "Longitudes and latitudes of members",
-            ..ONE_KEY
-        },
-        run: geopos,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "georadius",
-            arity: -6,
-            flags: STORING,
-            keys: Keys::Find(georadius_keys),
-            summary: "Members within a radius of a point, returned or stored in another key",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::Point { stores: true }),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "georadius_ro",
-            arity: -6,
-            flags: flag::READONLY,
-            since: "3.2.10",
-            summary: "Members within a radius of a point",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::Point { stores: false }),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "georadiusbymember",
-            arity: -5,
-            flags: STORING,
-            keys: Keys::Find(georadius_keys),
-            summary: "Members within a radius of one of them, returned or stored in another key",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::Member { stores: true }),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "georadiusbymember_ro",
-            arity: -5,
-            flags: flag::READONLY,
-            since: "3.2.10",
-            summary: "Members within a radius of one of them",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::Member { stores: false }),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "geosearch",
-            arity: -7,
-            flags: flag::READONLY,
-            since: "6.2.0",
-            summary: "Members within a circle or a box",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::Search),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "geosearchstore",
-            arity: -8,
-            flags: flag::WRITE | flag::DENYOOM | flag::ANY_VALUES,
-            keys: Keys::Span { first: 1, last: 2, step: 1 },
-            since: "6.2.0",
-            summary: "Stores the members within a circle or a box in another key",
-            ..SEARCH
-        },
-        run: |tx, args| search(tx, args, Form::SearchStore),
-    },
+    Spec::of(ONE_KEY, "geoadd", -5, flag::WRITE | flag::DENYOOM)
+        .summary("Adds members with longitude and latitude")
+        .run(geoadd),
+    Spec::of(ONE_KEY, "geodist", -4, flag::READONLY).summary("Distance between two members").run(geodist),
+    Spec::of(ONE_KEY, "geohash", -2, flag::READONLY)
+        .summary("Geohashes of members' places, as geohash.org has them")
+        .run(geohash),
+    Spec::of(ONE_KEY, "geopos", -2, flag::READONLY)
+        .summary("Longitudes and latitudes of members")
+        .run(geopos),
+    Spec::of(SEARCH, "georadius", -6, STORING)
+        .keys(Keys::Find(georadius_keys))
+        .summary("Members within a radius of a point, returned or stored in another key")
+        .run(|tx, args| search(tx, args, Form::Point { stores: true })),
+    Spec::of(SEARCH, "georadius_ro", -6, flag::READONLY)
+        .since("3.2.10")
+        .summary("Members within a radius of a point")
+        .run(|tx, args| search(tx, args, Form::Point { stores: false })),
+    Spec::of(SEARCH, "georadiusbymember", -5, STORING)
+        .keys(Keys::Find(georadius_keys))
+        .summary("Members within a radius of one of them, returned or stored in another key")
+        .run(|tx, args| search(tx, args, Form::Member { stores: true })),
+    Spec::of(SEARCH, "georadiusbymember_ro", -5, flag::READONLY)
+        .since("3.2.10")
+        .summary("Members within a radius of one of them")
+        .run(|tx, args| search(tx, args, Form::Member { stores: false })),
+    Spec::of(SEARCH, "geosearch", -7, flag::READONLY)
+        .since("6.2.0")
+        .summary("Members within a circle or a box")
+        .run(|tx, args| search(tx, args, Form::Search)),
+    Spec::of(SEARCH, "geosearchstore", -8, flag::WRITE | flag::DENYOOM | flag::ANY_VALUES)
+        .keys(Keys::Span { first: 1, last: 2, step: 1 })
+        .since("6.2.0")
+        .summary("Stores the members within a circle or a box in another key")
+        .run(|tx, args| search(tx, args, Form::SearchStore)),
 ];
 
 fn geoadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

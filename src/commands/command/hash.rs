@@ -3,7 +3,7 @@
 use super::answer::{Answer, scan};
 use super::draws::draw;
 use super::options::int;
-use super::{Group, KeyCommand, flag, name_fits};
+use super::{Group, KeyCommand, Spec, flag, name_fits};
 use crate::types::hash::{FieldExpiry, Hash};
 use bytes::Bytes;
 use haypile_base::error::{ClientError, Stop};
@@ -15,67 +15,60 @@ use haypile_storage::store::tx::Tx;
 use std::borrow::Cow;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    HASH.row("hset", -4, WRITE_FAST, "2.0.0", "O(N) in the fields given", "Sets fields", |tx, args| {
-        set_fields(tx, args, "hset").map(Reply::Int)
-    }),
-    HASH.row(
-        "hmset",
-        -4,
-        WRITE_FAST,
-        "2.0.0",
-        "O(N) in the fields given",
-        "The old name of HSET",
-        |tx, args| set_fields(tx, args, "hmset").map(|_| Reply::Ok),
-    ),
-    HASH.row("hsetnx", 4, WRITE_FAST, "2.0.0", "O(1)", "Sets a field unless it exists", hsetnx),
-    HASH.row("hget", 3, READ_FAST, "2.0.0", "O(1)", "Value of a field", hget),
-    HASH.row("hmget", -3, READ_FAST, "2.0.0", "O(N) in the fields asked for", "Values of fields", hmget),
-    HASH.row("hdel", -3, DELETE_FAST, "2.0.0", "O(N) in the fields given", "Removes fields", hdel),
-    HASH.row("hlen", 2, READ_FAST, "2.0.0", "O(1)", "Number of fields", hlen),
-    HASH.row("hstrlen", 3, READ_FAST, "3.2.0", "O(1)", "Length of a field's value", hstrlen),
-    HASH.row("hexists", 3, READ_FAST, "2.0.0", "O(1)", "Tells whether a field exists", hexists),
-    HASH.row(
-        "hkeys",
-        2,
-        READ | flag::LONG_REPLY,
-        "2.0.0",
-        "O(N) in the size of the hash",
-        "All fields",
-        hkeys,
-    ),
-    HASH.row(
-        "hvals",
-        2,
-        READ | flag::LONG_REPLY,
-        "2.0.0",
-        "O(N) in the size of the hash",
-        "All values",
-        hvals,
-    ),
-    HASH.row(
-        "hgetall",
-        2,
-        READ | flag::LONG_REPLY,
-        "2.0.0",
-        "O(N) in the size of the hash",
-        "All fields and values",
-        hgetall,
-    ),
-    HASH.row("hincrby", 4, WRITE_FAST, "2.0.0", "O(1)", "Adds to the integer of a field", hincrby),
-    HASH.row("hincrbyfloat", 4, WRITE_FAST, "2.6.0", "O(1)", "Adds to the number of a field", hincrbyfloat),
-    HASH.row(
-        "hrandfield",
-        -2,
-        READ | flag::LONG_REPLY,
-        "6.2.0",
-        "O(N) in the fields answered",
-        "Returns random fields",
-        hrandfield,
-    ),
-    HASH.row("hscan", -3, READ, "2.8.0", "O(1) for every call", "Iterates over the fields", hscan),
+    Spec::of(ONE_KEY, "hset", -4, WRITE_FAST)
+        .complexity("O(N) in the fields given")
+        .summary("Sets fields")
+        .run(|tx, args| set_fields(tx, args, "hset").map(Reply::Int)),
+    Spec::of(ONE_KEY, "hmset", -4, WRITE_FAST)
+        .complexity("O(N) in the fields given")
+        .summary("The old name of HSET")
+        .run(|tx, args| set_fields(tx, args, "hmset").map(|_| Reply::Ok)),
+    Spec::of(ONE_KEY, "hsetnx", 4, WRITE_FAST).summary("Sets a field unless it exists").run(hsetnx),
+    Spec::of(ONE_KEY, "hget", 3, READ_FAST).summary("Value of a field").run(hget),
+    Spec::of(ONE_KEY, "hmget", -3, READ_FAST)
+        .complexity("O(N) in the fields asked for")
+        .summary("Values of fields")
+        .run(hmget),
+    Spec::of(ONE_KEY, "hdel", -3, DELETE_FAST)
+        .complexity("O(N) in the fields given")
+        .summary("Removes fields")
+        .run(hdel),
+    Spec::of(ONE_KEY, "hlen", 2, READ_FAST).summary("Number of fields").run(hlen),
+    Spec::of(ONE_KEY, "hstrlen", 3, READ_FAST)
+        .since("3.2.0")
+        .summary("Length of a field's value")
+        .run(hstrlen),
+    Spec::of(ONE_KEY, "hexists", 3, READ_FAST).summary("Tells whether a field exists").run(hexists),
+    Spec::of(ONE_KEY, "hkeys", 2, READ | flag::LONG_REPLY)
+        .complexity("O(N) in the size of the hash")
+        .summary("All fields")
+        .run(hkeys),
+    Spec::of(ONE_KEY, "hvals", 2, READ | flag::LONG_REPLY)
+        .complexity("O(N) in the size of the hash")
+        .summary("All values")
+        .run(hvals),
+    Spec::of(ONE_KEY, "hgetall", 2, READ | flag::LONG_REPLY)
+        .complexity("O(N) in the size of the hash")
+        .summary("All fields and values")
+        .run(hgetall),
+    Spec::of(ONE_KEY, "hincrby", 4, WRITE_FAST).summary("Adds to the integer of a field").run(hincrby),
+    Spec::of(ONE_KEY, "hincrbyfloat", 4, WRITE_FAST)
+        .since("2.6.0")
+        .summary("Adds to the number of a field")
+        .run(hincrbyfloat),
+    Spec::of(ONE_KEY, "hrandfield", -2, READ | flag::LONG_REPLY)
+        .since("6.2.0")
+        .complexity("O(N) in the fields answered")
+        .summary("Returns random fields")
+        .run(hrandfield),
+    Spec::of(ONE_KEY, "hscan", -3, READ)
+        .since("2.8.0")
+        .complexity("O(1) for every call")
+        .summary("Iterates over the fields")
+        .run(hscan),
 ];
 
-const HASH: Group = Group::Hash;
+const ONE_KEY: Spec = Spec { group: Group::Hash, since: "2.0.0", ..super::ONE_KEY };
 const READ: u32 = flag::READONLY;
 const READ_FAST: u32 = flag::READONLY | flag::FAST;
 const WRITE_FAST: u32 = flag::WRITE | flag::DENYOOM | flag::FAST;

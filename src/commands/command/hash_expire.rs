@@ -37,29 +37,15 @@ pub const COMMANDS: &[KeyCommand] = &[
     getter("hpexpiretime", "Unix time in milliseconds at which fields expire", |tx, args| {
         remaining(tx, args, TimeForm::UNIX_MILLISECONDS)
     }),
-    KeyCommand {
-        spec: Spec {
-            name: "hpersist",
-            arity: -5,
-            flags: flag::WRITE | flag::FAST,
-            summary: "Removes fields' time to live",
-            ..ONE_KEY
-        },
-        run: persist,
-    },
+    Spec::of(ONE_KEY, "hpersist", -5, flag::WRITE | flag::FAST)
+        .summary("Removes fields' time to live")
+        .run(persist),
 ];
 
 /// The command that the primary runs when a field of a hash falls due. Clients cannot call it.
-pub static DROP_EXPIRED: KeyCommand = KeyCommand {
-    spec: Spec {
-        name: "hash field expiry",
-        arity: 2,
-        flags: flag::WRITE,
-        summary: "Deletes fields past their end",
-        ..ONE_KEY
-    },
-    run: drop_expired,
-};
+pub static DROP_EXPIRED: KeyCommand = Spec::of(ONE_KEY, "hash field expiry", 2, flag::WRITE)
+    .summary("Deletes fields past their end")
+    .run(drop_expired);
 
 /// Maximum number of fields that one run deletes.
 pub const DROP_EXPIRED_MAX: usize = 256;
@@ -69,11 +55,11 @@ const ONE_KEY: Spec =
 
 const fn setter(name: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
     let flags = flag::WRITE | flag::DENYOOM | flag::FAST;
-    KeyCommand { spec: Spec { name, arity: -6, flags, summary, ..ONE_KEY }, run }
+    Spec::of(ONE_KEY, name, -6, flags).summary(summary).run(run)
 }
 
 const fn getter(name: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
-    KeyCommand { spec: Spec { name, arity: -5, flags: flag::READONLY | flag::FAST, summary, ..ONE_KEY }, run }
+    Spec::of(ONE_KEY, name, -5, flag::READONLY | flag::FAST).summary(summary).run(run)
 }
 
 /// Replies for a single field.

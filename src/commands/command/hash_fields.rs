@@ -14,36 +14,15 @@ const ONE_KEY: Spec =
     Spec { group: Group::Hash, since: "8.0.0", complexity: "O(N) in the fields given", ..super::ONE_KEY };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "hgetdel",
-            arity: -5,
-            flags: flag::WRITE | flag::FAST | flag::ANSWERS_TOO,
-            summary: "Returns the values of fields and removes them",
-            ..ONE_KEY
-        },
-        run: hgetdel,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "hgetex",
-            arity: -5,
-            flags: flag::WRITE | flag::FAST | flag::ANSWERS_TOO,
-            summary: "Returns the values of fields and sets or removes their expiry",
-            ..ONE_KEY
-        },
-        run: hgetex,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "hsetex",
-            arity: -6,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Sets fields and their expiry",
-            ..ONE_KEY
-        },
-        run: hsetex,
-    },
+    Spec::of(ONE_KEY, "hgetdel", -5, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
+        .summary("Returns the values of fields and removes them")
+        .run(hgetdel),
+    Spec::of(ONE_KEY, "hgetex", -5, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
+        .summary("Returns the values of fields and sets or removes their expiry")
+        .run(hgetex),
+    Spec::of(ONE_KEY, "hsetex", -6, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Sets fields and their expiry")
+        .run(hsetex),
 ];
 
 fn hgetdel(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

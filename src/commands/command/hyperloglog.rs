@@ -22,61 +22,26 @@ const MANY_KEYS: Spec = Spec {
 };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "pfadd",
-            arity: -2,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            complexity: "O(1) for each element",
-            summary: "Adds elements to a HyperLogLog, which is made if there is none",
-            ..ONE_KEY
-        },
-        run: pfadd,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "pfcount",
-            arity: -2,
-            flags: flag::READONLY | flag::WHOLE_VALUES | flag::MAY_REPLICATE,
-            summary: "About how many different elements HyperLogLogs have together",
-            ..MANY_KEYS
-        },
-        run: pfcount,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "pfmerge",
-            arity: -2,
-            flags: flag::WRITE | flag::DENYOOM | flag::WHOLE_VALUES,
-            summary: "Adds what other HyperLogLogs have seen to the first one",
-            ..MANY_KEYS
-        },
-        run: pfmerge,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "pfdebug",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::ADMIN,
-            keys: Keys::Span { first: 2, last: 2, step: 1 },
-            complexity: "O(1), with much work",
-            summary: "Shows how a HyperLogLog is held, or makes it dense",
-            ..ONE_KEY
-        },
-        run: pfdebug,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "pfselftest",
-            arity: 1,
-            flags: flag::ADMIN,
-            keys: Keys::None,
-            complexity: "O(1), with very much work",
-            summary: "Counts many elements and looks whether the estimates are good",
-            ..ONE_KEY
-        },
-        run: pfselftest,
-    },
+    Spec::of(ONE_KEY, "pfadd", -2, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .complexity("O(1) for each element")
+        .summary("Adds elements to a HyperLogLog, which is made if there is none")
+        .run(pfadd),
+    Spec::of(MANY_KEYS, "pfcount", -2, flag::READONLY | flag::WHOLE_VALUES | flag::MAY_REPLICATE)
+        .summary("About how many different elements HyperLogLogs have together")
+        .run(pfcount),
+    Spec::of(MANY_KEYS, "pfmerge", -2, flag::WRITE | flag::DENYOOM | flag::WHOLE_VALUES)
+        .summary("Adds what other HyperLogLogs have seen to the first one")
+        .run(pfmerge),
+    Spec::of(ONE_KEY, "pfdebug", 3, flag::WRITE | flag::DENYOOM | flag::ADMIN)
+        .keys(Keys::Span { first: 2, last: 2, step: 1 })
+        .complexity("O(1), with much work")
+        .summary("Shows how a HyperLogLog is held, or makes it dense")
+        .run(pfdebug),
+    Spec::of(ONE_KEY, "pfselftest", 1, flag::ADMIN)
+        .keys(Keys::None)
+        .complexity("O(1), with very much work")
+        .summary("Counts many elements and looks whether the estimates are good")
+        .run(pfselftest),
 ];
 
 const NOT_ONE: ClientError = ClientError::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");

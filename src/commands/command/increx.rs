@@ -2,7 +2,7 @@
 
 use super::options::{Expiry, TimeForm};
 use super::string::{short_value, string_row};
-use super::{Group, KeyCommand, flag};
+use super::{Group, KeyCommand, Spec, flag};
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
 use haypile_base::resp::args::Args;
@@ -11,15 +11,13 @@ use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::{Form, Row};
 use haypile_storage::store::tx::Tx;
 
-pub const COMMANDS: &[KeyCommand] = &[Group::String.row(
-    "increx",
-    -2,
-    flag::WRITE | flag::DENYOOM | flag::FAST,
-    "8.8.0",
-    "O(1)",
-    "Adds to a number within bounds, and sets its expiry",
-    increx,
-)];
+const ONE_KEY: Spec = Spec { group: Group::String, ..super::ONE_KEY };
+
+pub const COMMANDS: &[KeyCommand] =
+    &[Spec::of(ONE_KEY, "increx", -2, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .since("8.8.0")
+        .summary("Adds to a number within bounds, and sets its expiry")
+        .run(increx)];
 
 const CROSSED_BOUNDS: ClientError = ClientError::fixed("ERR LBOUND can't be greater than UBOUND");
 const INFINITE_INCREMENT: ClientError = ClientError::fixed("ERR applied increment would be Infinity");

@@ -25,10 +25,15 @@ use haypile_storage::store::tx::Tx;
 const READS: u32 = flag::READONLY;
 const WRITES: u32 = flag::WRITE;
 const ADDS: u32 = flag::WRITE | flag::DENYOOM;
-const COMPLEXITY: &str = "O(N) in the size of the document";
+const ONE_KEY: Spec = Spec {
+    group: Group::Json,
+    since: "8.0.0",
+    complexity: "O(N) in the size of the document",
+    ..super::ONE_KEY
+};
 
 const fn row(name: &'static str, arity: i32, flags: u32, summary: &'static str, run: Handler) -> KeyCommand {
-    Group::Json.row(name, arity, flags, "8.0.0", COMPLEXITY, summary, run)
+    Spec::of(ONE_KEY, name, arity, flags).summary(summary).run(run)
 }
 
 #[rustfmt::skip]
@@ -59,22 +64,15 @@ pub const COMMANDS: &[KeyCommand] = &[
     row("json.numincrby", 4, WRITES, "Adds to the numbers at a path", scalars::numincrby),
     row("json.nummultby", 4, WRITES, "Multiplies the numbers at a path", scalars::nummultby),
     row("json.numpowby", 4, WRITES, "Raises the numbers at a path to a power", scalars::numpowby),
-    KeyCommand {
-        spec: Spec { keys: Keys::Find(key_after_subcommand), subcommands: DEBUG_SUBCOMMANDS, ..DEBUG },
-        run: read::debug,
-    },
+    DEBUG.keys(Keys::Find(key_after_subcommand)).subcommands(DEBUG_SUBCOMMANDS).run(read::debug),
 ];
 
-const DEBUG: Spec = row("json.debug", -2, READS, "Facts about documents", read::debug).spec;
+const DEBUG: Spec = Spec::of(ONE_KEY, "json.debug", -2, READS).summary("Facts about documents");
 const DEBUG_SUBCOMMANDS: &[Spec] = &[
     Spec { name: "help", arity: 2, keys: Keys::None, summary: "Lists the subcommands", ..DEBUG },
-    Spec {
-        name: "memory",
-        arity: -3,
-        keys: Keys::Span { first: 2, last: 2, step: 1 },
-        summary: "The sizes of the values at a path",
-        ..DEBUG
-    },
+    Spec::of(DEBUG, "memory", -3, READS)
+        .keys(Keys::Span { first: 2, last: 2, step: 1 })
+        .summary("The sizes of the values at a path"),
 ];
 
 const NO_KEY: ClientError =

@@ -3,7 +3,7 @@
 //! Each function serves one key or many, on one shard or over rows fetched from several.
 
 use super::options::table;
-use super::{Group, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use super::{KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
 use crate::types::any;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::keyevent::Classes;
@@ -15,125 +15,49 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use smallvec::smallvec;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "del",
-            arity: -2,
-            flags: flag::WRITE,
-            complexity: "O(N) where N is the number of keys, whatever they hold",
-            summary: "Removes keys",
-            ..ALL_KEYS
-        },
-        run: del,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "unlink",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST,
-            since: "4.0.0",
-            complexity: "O(N) where N is the number of keys, whatever they hold",
-            summary: "Removes keys; the same as DEL, which does not wait for the space either",
-            ..ALL_KEYS
-        },
-        run: del,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "exists",
-            arity: -2,
-            flags: flag::READONLY | flag::FAST,
-            complexity: "O(N) where N is the number of keys",
-            summary: "Counts how many of the keys exist; a key named twice counts twice",
-            ..ALL_KEYS
-        },
-        run: exists,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "touch",
-            arity: -2,
-            flags: flag::READONLY | flag::FAST,
-            since: "3.2.1",
-            complexity: "O(N) where N is the number of keys",
-            summary: "Marks keys as used, and counts how many exist",
-            ..ALL_KEYS
-        },
-        run: exists,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "type",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            keys: Keys::Span { first: 1, last: 1, step: 1 },
-            summary: "Type of a key's value",
-            ..ALL_KEYS
-        },
-        run: type_of,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "rename",
-            arity: 3,
-            flags: flag::WRITE | flag::ANY_VALUES,
-            keys: Keys::Span { first: 1, last: 2, step: 1 },
-            complexity: "O(1) for what is small, O(N) for a long string or a large collection",
-            summary: "Renames a key, and replaces a key of that name",
-            ..ALL_KEYS
-        },
-        run: |tx, args| rename(tx, args, Taken::Replace),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "renamenx",
-            arity: 3,
-            flags: flag::WRITE | flag::FAST | flag::ANY_VALUES,
-            keys: Keys::Span { first: 1, last: 2, step: 1 },
-            complexity: "O(1) for what is small, O(N) for a long string or a large collection",
-            summary: "Renames a key unless the name is taken",
-            ..ALL_KEYS
-        },
-        run: |tx, args| rename(tx, args, Taken::Refuse),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "copy",
-            arity: -3,
-            flags: flag::WRITE | flag::DENYOOM | flag::ANY_VALUES,
-            keys: Keys::Find(copy_keys),
-            since: "6.2.0",
-            complexity: "O(N) in the length of the value",
-            summary: "Copies a key, also to another database",
-            ..ALL_KEYS
-        },
-        run: copy,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "move",
-            arity: 3,
-            flags: flag::WRITE | flag::FAST | flag::ANY_VALUES,
-            keys: Keys::Find(move_keys),
-            complexity: "O(1) for what is small, O(N) for a long string or a large collection",
-            summary: "Moves a key to another database",
-            ..ALL_KEYS
-        },
-        run: move_key,
-    },
+    Spec::of(ALL_KEYS, "del", -2, flag::WRITE)
+        .complexity("O(N) where N is the number of keys, whatever they hold")
+        .summary("Removes keys")
+        .run(del),
+    Spec::of(ALL_KEYS, "unlink", -2, flag::WRITE | flag::FAST)
+        .since("4.0.0")
+        .complexity("O(N) where N is the number of keys, whatever they hold")
+        .summary("Removes keys; the same as DEL, which does not wait for the space either")
+        .run(del),
+    Spec::of(ALL_KEYS, "exists", -2, flag::READONLY | flag::FAST)
+        .complexity("O(N) where N is the number of keys")
+        .summary("Counts how many of the keys exist; a key named twice counts twice")
+        .run(exists),
+    Spec::of(ALL_KEYS, "touch", -2, flag::READONLY | flag::FAST)
+        .since("3.2.1")
+        .complexity("O(N) where N is the number of keys")
+        .summary("Marks keys as used, and counts how many exist")
+        .run(exists),
+    Spec::of(ONE_KEY, "type", 2, flag::READONLY | flag::FAST).summary("Type of a key's value").run(type_of),
+    Spec::of(ALL_KEYS, "rename", 3, flag::WRITE | flag::ANY_VALUES)
+        .keys(Keys::Span { first: 1, last: 2, step: 1 })
+        .complexity("O(1) for what is small, O(N) for a long string or a large collection")
+        .summary("Renames a key, and replaces a key of that name")
+        .run(|tx, args| rename(tx, args, Taken::Replace)),
+    Spec::of(ALL_KEYS, "renamenx", 3, flag::WRITE | flag::FAST | flag::ANY_VALUES)
+        .keys(Keys::Span { first: 1, last: 2, step: 1 })
+        .complexity("O(1) for what is small, O(N) for a long string or a large collection")
+        .summary("Renames a key unless the name is taken")
+        .run(|tx, args| rename(tx, args, Taken::Refuse)),
+    Spec::of(ALL_KEYS, "copy", -3, flag::WRITE | flag::DENYOOM | flag::ANY_VALUES)
+        .keys(Keys::Find(copy_keys))
+        .since("6.2.0")
+        .complexity("O(N) in the length of the value")
+        .summary("Copies a key, also to another database")
+        .run(copy),
+    Spec::of(ALL_KEYS, "move", 3, flag::WRITE | flag::FAST | flag::ANY_VALUES)
+        .keys(Keys::Find(move_keys))
+        .complexity("O(1) for what is small, O(N) for a long string or a large collection")
+        .summary("Moves a key to another database")
+        .run(move_key),
 ];
 
-const ALL_KEYS: Spec = Spec {
-    name: "",
-    arity: 0,
-    flags: 0,
-    keys: Keys::Span { first: 1, last: -1, step: 1 },
-    group: Group::Generic,
-    since: "1.0.0",
-    complexity: "O(1)",
-    summary: "",
-    subcommands: &[],
-};
+const ALL_KEYS: Spec = ONE_KEY.keys(Keys::Span { first: 1, last: -1, step: 1 });
 
 fn del(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let mut deleted = 0;

@@ -14,20 +14,14 @@ use haypile_storage::store::row::{Kind, Row};
 use haypile_storage::store::tx::Tx;
 use std::ops::Range;
 
-pub const COMMANDS: &[KeyCommand] = &[KeyCommand {
-    spec: Spec {
-        name: "lcs",
-        arity: -3,
-        flags: flag::READONLY | flag::WHOLE_VALUES,
-        keys: Keys::Span { first: 1, last: 2, step: 1 },
-        since: "7.0.0",
-        complexity: "O(N*M) where N and M are the lengths of the two values",
-        summary: "Longest common subsequence of two values",
-        group: Group::String,
-        subcommands: &[],
-    },
-    run: longest_common,
-}];
+const ONE_KEY: Spec = Spec { group: Group::String, ..super::ONE_KEY };
+
+pub const COMMANDS: &[KeyCommand] = &[Spec::of(ONE_KEY, "lcs", -3, flag::READONLY | flag::WHOLE_VALUES)
+    .keys(Keys::Span { first: 1, last: 2, step: 1 })
+    .since("7.0.0")
+    .complexity("O(N*M) where N and M are the lengths of the two values")
+    .summary("Longest common subsequence of two values")
+    .run(longest_common)];
 
 /// The options of LCS.
 #[derive(Default)]

@@ -19,163 +19,63 @@ const ONE_KEY: Spec = Spec { group: Group::List, ..super::ONE_KEY };
 const PUSH: u32 = flag::WRITE | flag::DENYOOM | flag::FAST;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "lpush",
-            arity: -3,
-            flags: PUSH,
-            complexity: "O(N) where N is the number of items given",
-            summary: "Adds items at the head of a list, one after the other",
-            ..ONE_KEY
-        },
-        run: |tx, args| push(tx, args, End::Head, false),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "rpush",
-            arity: -3,
-            flags: PUSH,
-            complexity: "O(N) where N is the number of items given",
-            summary: "Adds items at the tail of a list",
-            ..ONE_KEY
-        },
-        run: |tx, args| push(tx, args, End::Tail, false),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lpushx",
-            arity: -3,
-            flags: PUSH,
-            since: "2.2.0",
-            complexity: "O(N) where N is the number of items given",
-            summary: "Adds items at the head of a list if it exists",
-            ..ONE_KEY
-        },
-        run: |tx, args| push(tx, args, End::Head, true),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "rpushx",
-            arity: -3,
-            flags: PUSH,
-            since: "2.2.0",
-            complexity: "O(N) where N is the number of items given",
-            summary: "Adds items at the tail of a list if it exists",
-            ..ONE_KEY
-        },
-        run: |tx, args| push(tx, args, End::Tail, true),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lpop",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) where N is the number of items answered",
-            summary: "Removes and returns the first items of a list",
-            ..ONE_KEY
-        },
-        run: |tx, args| pop(tx, args, "lpop", End::Head),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "rpop",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) where N is the number of items answered",
-            summary: "Removes and returns the last items of a list",
-            ..ONE_KEY
-        },
-        run: |tx, args| pop(tx, args, "rpop", End::Tail),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "llen",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            summary: "Number of items in a list",
-            ..ONE_KEY
-        },
-        run: llen,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lindex",
-            arity: 3,
-            flags: flag::READONLY,
-            complexity: "O(log N) in the length of the list, O(1) at its ends",
-            summary: "Returns an item by its position; negative ones count from the tail",
-            ..ONE_KEY
-        },
-        run: lindex,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lset",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            complexity: "O(log N) in the length of the list, O(1) at its ends",
-            summary: "Replaces an item",
-            ..ONE_KEY
-        },
-        run: lset,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "linsert",
-            arity: 5,
-            flags: flag::WRITE | flag::DENYOOM,
-            since: "2.2.0",
-            complexity: "O(N) in the items before the place",
-            summary: "Inserts an item before or after the first one with a given value",
-            ..ONE_KEY
-        },
-        run: linsert,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lrange",
-            arity: 4,
-            flags: flag::READONLY | flag::LONG_REPLY,
-            complexity: "O(log N + M) in the length of the list and the items answered",
-            summary: "Returns the items in a range of positions",
-            ..ONE_KEY
-        },
-        run: lrange,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "ltrim",
-            arity: 4,
-            flags: flag::WRITE,
-            complexity: "O(N) in the items removed, O(1) if that is all",
-            summary: "Removes all items outside a range of positions",
-            ..ONE_KEY
-        },
-        run: ltrim,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lrem",
-            arity: 4,
-            flags: flag::WRITE,
-            complexity: "O(N) in the length of the list",
-            summary: "Removes items with a given value, all or a number from either end",
-            ..ONE_KEY
-        },
-        run: lrem,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lpos",
-            arity: -3,
-            flags: flag::READONLY,
-            since: "6.0.6",
-            complexity: "O(N) in the items looked at",
-            summary: "Returns the positions of items with a given value",
-            ..ONE_KEY
-        },
-        run: lpos,
-    },
+    Spec::of(ONE_KEY, "lpush", -3, PUSH)
+        .complexity("O(N) where N is the number of items given")
+        .summary("Adds items at the head of a list, one after the other")
+        .run(|tx, args| push(tx, args, End::Head, false)),
+    Spec::of(ONE_KEY, "rpush", -3, PUSH)
+        .complexity("O(N) where N is the number of items given")
+        .summary("Adds items at the tail of a list")
+        .run(|tx, args| push(tx, args, End::Tail, false)),
+    Spec::of(ONE_KEY, "lpushx", -3, PUSH)
+        .since("2.2.0")
+        .complexity("O(N) where N is the number of items given")
+        .summary("Adds items at the head of a list if it exists")
+        .run(|tx, args| push(tx, args, End::Head, true)),
+    Spec::of(ONE_KEY, "rpushx", -3, PUSH)
+        .since("2.2.0")
+        .complexity("O(N) where N is the number of items given")
+        .summary("Adds items at the tail of a list if it exists")
+        .run(|tx, args| push(tx, args, End::Tail, true)),
+    Spec::of(ONE_KEY, "lpop", -2, flag::WRITE | flag::FAST)
+        .complexity("O(N) where N is the number of items answered")
+        .summary("Removes and returns the first items of a list")
+        .run(|tx, args| pop(tx, args, "lpop", End::Head)),
+    Spec::of(ONE_KEY, "rpop", -2, flag::WRITE | flag::FAST)
+        .complexity("O(N) where N is the number of items answered")
+        .summary("Removes and returns the last items of a list")
+        .run(|tx, args| pop(tx, args, "rpop", End::Tail)),
+    Spec::of(ONE_KEY, "llen", 2, flag::READONLY | flag::FAST).summary("Number of items in a list").run(llen),
+    Spec::of(ONE_KEY, "lindex", 3, flag::READONLY)
+        .complexity("O(log N) in the length of the list, O(1) at its ends")
+        .summary("Returns an item by its position; negative ones count from the tail")
+        .run(lindex),
+    Spec::of(ONE_KEY, "lset", 4, flag::WRITE | flag::DENYOOM)
+        .complexity("O(log N) in the length of the list, O(1) at its ends")
+        .summary("Replaces an item")
+        .run(lset),
+    Spec::of(ONE_KEY, "linsert", 5, flag::WRITE | flag::DENYOOM)
+        .since("2.2.0")
+        .complexity("O(N) in the items before the place")
+        .summary("Inserts an item before or after the first one with a given value")
+        .run(linsert),
+    Spec::of(ONE_KEY, "lrange", 4, flag::READONLY | flag::LONG_REPLY)
+        .complexity("O(log N + M) in the length of the list and the items answered")
+        .summary("Returns the items in a range of positions")
+        .run(lrange),
+    Spec::of(ONE_KEY, "ltrim", 4, flag::WRITE)
+        .complexity("O(N) in the items removed, O(1) if that is all")
+        .summary("Removes all items outside a range of positions")
+        .run(ltrim),
+    Spec::of(ONE_KEY, "lrem", 4, flag::WRITE)
+        .complexity("O(N) in the length of the list")
+        .summary("Removes items with a given value, all or a number from either end")
+        .run(lrem),
+    Spec::of(ONE_KEY, "lpos", -3, flag::READONLY)
+        .since("6.0.6")
+        .complexity("O(N) in the items looked at")
+        .summary("Returns the positions of items with a given value")
+        .run(lpos),
 ];
 
 /// Converts `start..=stop` to a range within `len` items; negative positions count from the tail.

@@ -19,109 +19,53 @@ const TWO: Keys = Keys::Span { first: 1, last: 2, step: 1 };
 const MOVE: u32 = flag::WRITE | flag::DENYOOM | flag::ANY_VALUES;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "lmove",
-            arity: 5,
-            flags: MOVE,
-            keys: TWO,
-            since: "6.2.0",
-            summary: "Moves an item from an end of one list to an end of another, or of the same",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| move_item(tx, args, ends(args)?, Reply::Nil),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "blmove",
-            arity: 6,
-            flags: MOVE | flag::BLOCKING,
-            keys: TWO,
-            since: "6.2.0",
-            summary: "As LMOVE, but waits for an item",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| {
+    Spec::of(SEVERAL_KEYS, "lmove", 5, MOVE)
+        .keys(TWO)
+        .since("6.2.0")
+        .summary("Moves an item from an end of one list to an end of another, or of the same")
+        .run(|tx, args| move_item(tx, args, ends(args)?, Reply::Nil)),
+    Spec::of(SEVERAL_KEYS, "blmove", 6, MOVE | flag::BLOCKING)
+        .keys(TWO)
+        .since("6.2.0")
+        .summary("As LMOVE, but waits for an item")
+        .run(|tx, args| {
             let ends = ends(args)?;
             move_item(tx, args, ends, waits(timeout_ms(args.get(5))?))
-        },
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "rpoplpush",
-            arity: 3,
-            flags: MOVE,
-            keys: TWO,
-            since: "1.2.0",
-            summary: "Moves the last item of a list to the head of another, or of the same",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| move_item(tx, args, TAIL_TO_HEAD, Reply::Nil),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "brpoplpush",
-            arity: 4,
-            flags: MOVE | flag::BLOCKING,
-            keys: TWO,
-            since: "2.2.0",
-            summary: "As RPOPLPUSH, but waits for an item",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| move_item(tx, args, TAIL_TO_HEAD, waits(timeout_ms(args.get(3))?)),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "blpop",
-            arity: -3,
-            flags: flag::WRITE | flag::ANY_VALUES | flag::BLOCKING,
-            keys: Keys::Span { first: 1, last: -2, step: 1 },
-            since: "2.0.0",
-            complexity: "O(N) where N is the number of keys",
-            summary: "As LPOP on the first list that has items; waits if none has",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| pop_waiting(tx, args, End::Head),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "brpop",
-            arity: -3,
-            flags: flag::WRITE | flag::ANY_VALUES | flag::BLOCKING,
-            keys: Keys::Span { first: 1, last: -2, step: 1 },
-            since: "2.0.0",
-            complexity: "O(N) where N is the number of keys",
-            summary: "As RPOP on the first list that has items; waits if none has",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| pop_waiting(tx, args, End::Tail),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "lmpop",
-            arity: -4,
-            flags: flag::WRITE | flag::ANY_VALUES,
-            keys: Keys::Find(|args| ManyPop::keys(args, 1)),
-            since: "7.0.0",
-            complexity: "O(N + M) in the keys and the items answered",
-            summary: "Removes and returns items of the first of several lists that has any",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| pop_several(tx, args, 1),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "blmpop",
-            arity: -5,
-            flags: flag::WRITE | flag::ANY_VALUES | flag::BLOCKING,
-            keys: Keys::Find(|args| ManyPop::keys(args, 2)),
-            since: "7.0.0",
-            complexity: "O(N + M) in the keys and the items answered",
-            summary: "As LMPOP, but waits if no list has any",
-            ..SEVERAL_KEYS
-        },
-        run: |tx, args| pop_several(tx, args, 2),
-    },
+        }),
+    Spec::of(SEVERAL_KEYS, "rpoplpush", 3, MOVE)
+        .keys(TWO)
+        .since("1.2.0")
+        .summary("Moves the last item of a list to the head of another, or of the same")
+        .run(|tx, args| move_item(tx, args, TAIL_TO_HEAD, Reply::Nil)),
+    Spec::of(SEVERAL_KEYS, "brpoplpush", 4, MOVE | flag::BLOCKING)
+        .keys(TWO)
+        .since("2.2.0")
+        .summary("As RPOPLPUSH, but waits for an item")
+        .run(|tx, args| move_item(tx, args, TAIL_TO_HEAD, waits(timeout_ms(args.get(3))?))),
+    Spec::of(SEVERAL_KEYS, "blpop", -3, flag::WRITE | flag::ANY_VALUES | flag::BLOCKING)
+        .keys(Keys::Span { first: 1, last: -2, step: 1 })
+        .since("2.0.0")
+        .complexity("O(N) where N is the number of keys")
+        .summary("As LPOP on the first list that has items; waits if none has")
+        .run(|tx, args| pop_waiting(tx, args, End::Head)),
+    Spec::of(SEVERAL_KEYS, "brpop", -3, flag::WRITE | flag::ANY_VALUES | flag::BLOCKING)
+        .keys(Keys::Span { first: 1, last: -2, step: 1 })
+        .since("2.0.0")
+        .complexity("O(N) where N is the number of keys")
+        .summary("As RPOP on the first list that has items; waits if none has")
+        .run(|tx, args| pop_waiting(tx, args, End::Tail)),
+    Spec::of(SEVERAL_KEYS, "lmpop", -4, flag::WRITE | flag::ANY_VALUES)
+        .keys(Keys::Find(|args| ManyPop::keys(args, 1)))
+        .since("7.0.0")
+        .complexity("O(N + M) in the keys and the items answered")
+        .summary("Removes and returns items of the first of several lists that has any")
+        .run(|tx, args| pop_several(tx, args, 1)),
+    Spec::of(SEVERAL_KEYS, "blmpop", -5, flag::WRITE | flag::ANY_VALUES | flag::BLOCKING)
+        .keys(Keys::Find(|args| ManyPop::keys(args, 2)))
+        .since("7.0.0")
+        .complexity("O(N + M) in the keys and the items answered")
+        .summary("As LMPOP, but waits if no list has any")
+        .run(|tx, args| pop_several(tx, args, 2)),
 ];
 
 /// The ends from which an item is taken and to which it is added.

@@ -197,26 +197,6 @@ pub enum Group {
     PubSub,
 }
 
-impl Group {
-    /// A command whose only key is its first argument.
-    #[expect(clippy::too_many_arguments, reason = "a row of a table, each of its columns once")]
-    const fn row(
-        self,
-        name: &'static str,
-        arity: i32,
-        flags: u32,
-        since: &'static str,
-        complexity: &'static str,
-        summary: &'static str,
-        run: Handler,
-    ) -> KeyCommand {
-        KeyCommand {
-            spec: Spec { name, arity, flags, since, complexity, summary, group: self, ..ONE_KEY },
-            run,
-        }
-    }
-}
-
 /// The specification of a command: what is known without running it.
 pub struct Spec {
     /// In lower case.
@@ -246,6 +226,35 @@ pub const ONE_KEY: Spec = Spec {
 };
 
 impl Spec {
+    /// Begins the specification of a command. What no further call sets is as in `defaults`.
+    const fn of(defaults: Spec, name: &'static str, arity: i32, flags: u32) -> Spec {
+        Spec { name, arity, flags, ..defaults }
+    }
+
+    const fn keys(self, keys: Keys) -> Spec {
+        Spec { keys, ..self }
+    }
+
+    const fn since(self, since: &'static str) -> Spec {
+        Spec { since, ..self }
+    }
+
+    const fn complexity(self, complexity: &'static str) -> Spec {
+        Spec { complexity, ..self }
+    }
+
+    const fn summary(self, summary: &'static str) -> Spec {
+        Spec { summary, ..self }
+    }
+
+    const fn subcommands(self, subcommands: &'static [Spec]) -> Spec {
+        Spec { subcommands, ..self }
+    }
+
+    const fn run(self, run: Handler) -> KeyCommand {
+        KeyCommand { spec: self, run }
+    }
+
     pub fn has(&self, flag: u32) -> bool {
         self.flags & flag != 0
     }

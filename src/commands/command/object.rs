@@ -2,7 +2,7 @@
 //!
 //! Replies are those of Redis after the same history of commands, as far as the row records it.
 
-use super::{Group, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
+use super::{KeyArg, KeyArgs, KeyCommand, Keys, ONE_KEY, Spec, flag};
 use crate::types::any;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::resp::args::Args;
@@ -11,44 +11,31 @@ use haypile_base::util::quoted;
 use haypile_storage::store::row::{Body, Extra, Row};
 use haypile_storage::store::tx::{KeyRef, Tx};
 
-pub const COMMANDS: &[KeyCommand] = &[KeyCommand {
-    spec: Spec {
-        name: "object",
-        arity: -2,
-        flags: 0,
-        keys: Keys::Find(keys),
-        group: Group::Generic,
-        since: "2.2.3",
-        complexity: "O(1)",
-        summary: "How a key's value is held",
-        subcommands: &[
-            subcommand("encoding", "2.2.3", "Form in which Redis would hold the value"),
-            subcommand("freq", "4.0.0", "How often a key is used, where that is counted"),
-            Spec {
-                arity: 2,
-                flags: flag::LOADING | flag::STALE,
-                keys: Keys::None,
-                ..subcommand("help", "6.2.0", "Lists the subcommands")
-            },
-            subcommand("idletime", "2.2.3", "Seconds since the key was last used"),
-            subcommand("refcount", "2.2.3", "How many keys share the value: always one"),
-        ],
+pub const COMMANDS: &[KeyCommand] = &[Spec::of(ONE_KEY, "object", -2, 0)
+    .keys(Keys::Find(keys))
+    .since("2.2.3")
+    .summary("How a key's value is held")
+    .subcommands(SUBCOMMANDS)
+    .run(object)];
+
+const SUBCOMMANDS: &[Spec] = &[
+    subcommand("encoding", "2.2.3", "Form in which Redis would hold the value"),
+    subcommand("freq", "4.0.0", "How often a key is used, where that is counted"),
+    Spec {
+        arity: 2,
+        flags: flag::LOADING | flag::STALE,
+        keys: Keys::None,
+        ..subcommand("help", "6.2.0", "Lists the subcommands")
     },
-    run: object,
-}];
+    subcommand("idletime", "2.2.3", "Seconds since the key was last used"),
+    subcommand("refcount", "2.2.3", "How many keys share the value: always one"),
+];
 
 const fn subcommand(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    Spec {
-        name,
-        arity: 3,
-        flags: flag::READONLY,
-        keys: Keys::Span { first: 2, last: 2, step: 1 },
-        group: Group::Generic,
-        since,
-        complexity: "O(1)",
-        summary,
-        subcommands: &[],
-    }
+    Spec::of(ONE_KEY, name, 3, flag::READONLY)
+        .keys(Keys::Span { first: 2, last: 2, step: 1 })
+        .since(since)
+        .summary(summary)
 }
 
 const HELP: &[&str] = &[

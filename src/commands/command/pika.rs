@@ -7,7 +7,7 @@
 use super::compare::string_holds;
 use super::options::{RangeOptions, TimeForm, int};
 use super::string::{set_value, string_row};
-use super::{Group, Handler, KeyCommand, Spec, flag};
+use super::{Group, KeyCommand, Spec, flag};
 use crate::types::hash::Hash;
 use crate::types::name_range::NameRange;
 use haypile_base::error::{ClientError, Stop};
@@ -17,72 +17,42 @@ use haypile_base::resp::args::Args;
 use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
 
+const STRING: Spec = Spec { group: Group::String, ..super::ONE_KEY };
+const HASH: Spec = Spec {
+    group: Group::Hash,
+    // Fields are sorted by hash, not by name.
+    complexity: "O(N) in the size of the hash for every call: HSCAN goes through it piece by piece",
+    ..super::ONE_KEY
+};
+
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "pksetexat",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            group: Group::String,
-            since: "3.0.8",
-            summary: "Sets a key that expires at a Unix time in seconds; 0: never",
-            ..super::ONE_KEY
-        },
-        run: pksetexat,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "delvx",
-            arity: 3,
-            flags: flag::WRITE | flag::FAST,
-            group: Group::String,
-            since: "3.0.2",
-            summary: "Removes a key if its value is this one",
-            ..super::ONE_KEY
-        },
-        run: delvx,
-    },
-    on_hash("hscanx", -3, "3.0.3", "Iterates over the fields in byte order, from one of them on", hscanx),
-    on_hash("pkhscanrange", -4, "3.0.4", "Fields of a range with their values", |tx, args| {
-        hash_range(tx, args, false)
-    }),
-    on_hash(
-        "pkhrscanrange",
-        -4,
-        "3.0.4",
-        "Fields of a range with their values, the last first",
-        |tx, args| hash_range(tx, args, true),
-    ),
+    Spec::of(STRING, "pksetexat", 4, flag::WRITE | flag::DENYOOM)
+        .since("3.0.8")
+        .summary("Sets a key that expires at a Unix time in seconds; 0: never")
+        .run(pksetexat),
+    Spec::of(STRING, "delvx", 3, flag::WRITE | flag::FAST)
+        .since("3.0.2")
+        .summary("Removes a key if its value is this one")
+        .run(delvx),
+    Spec::of(HASH, "hscanx", -3, flag::READONLY)
+        .since("3.0.3")
+        .summary("Iterates over the fields in byte order, from one of them on")
+        .run(hscanx),
+    Spec::of(HASH, "pkhscanrange", -4, flag::READONLY)
+        .since("3.0.4")
+        .summary("Fields of a range with their values")
+        .run(|tx, args| hash_range(tx, args, false)),
+    Spec::of(HASH, "pkhrscanrange", -4, flag::READONLY)
+        .since("3.0.4")
+        .summary("Fields of a range with their values, the last first")
+        .run(|tx, args| hash_range(tx, args, true)),
 ];
 
 /// The command that deletes one key found by PKPATTERNMATCHDEL, if it still has that type. Clients cannot call
 /// it.
-pub static DELETE_OF_KIND: KeyCommand = KeyCommand {
-    spec: Spec {
-        name: "pattern deletion",
-        arity: 3,
-        flags: flag::WRITE,
-        summary: "Deletes a key of a type",
-        ..super::ONE_KEY
-    },
-    run: delete_of_kind,
-};
-
-const fn on_hash(
-    name: &'static str,
-    arity: i32,
-    since: &'static str,
-    summary: &'static str,
-    run: Handler,
-) -> KeyCommand {
-    // Fields are sorted by hash, not by name.
-    let complexity = "O(N) in the size of the hash for every call: HSCAN goes through it piece by piece";
-    let flags = flag::READONLY;
-    KeyCommand {
-        spec: Spec { name, arity, flags, group: Group::Hash, since, complexity, summary, ..super::ONE_KEY },
-        run,
-    }
-}
+pub static DELETE_OF_KIND: KeyCommand = Spec::of(super::ONE_KEY, "pattern deletion", 3, flag::WRITE)
+    .summary("Deletes a key of a type")
+    .run(delete_of_kind);
 
 fn pksetexat(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {
     let seconds = int(args.get(2))?;

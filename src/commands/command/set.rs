@@ -5,7 +5,7 @@ use super::draws::draw;
 use super::look_ups::{in_batches, indexes_of, is_better_read};
 use super::options::{intersection_limit, pop_count, random_count};
 use super::zset_combine::{Combination, large};
-use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag, name_fits};
+use super::{Group, Handler, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag, name_fits};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use bytes::Bytes;
@@ -18,65 +18,44 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use rustc_hash::FxHashSet;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    SET.row(
-        "sadd",
-        -3,
-        WRITE | flag::DENYOOM | flag::FAST,
-        "1.0.0",
-        "O(N) in the members given",
-        "Adds members",
-        sadd,
-    ),
-    SET.row("srem", -3, WRITE | flag::FAST, "1.0.0", "O(N) in the members given", "Removes members", srem),
-    SET.row("sismember", 3, READ | flag::FAST, "1.0.0", "O(1)", "Tells whether a member exists", sismember),
-    SET.row(
-        "smismember",
-        -3,
-        READ | flag::FAST,
-        "6.2.0",
-        "O(N) in the members asked for",
-        "Tells which members exist",
-        smismember,
-    ),
-    SET.row("scard", 2, READ | flag::FAST, "1.0.0", "O(1)", "Number of members", scard),
-    SET.row(
-        "smembers",
-        2,
-        READ | flag::LONG_REPLY,
-        "1.0.0",
-        "O(N) in the size of the set",
-        "All members",
-        smembers,
-    ),
-    SET.row(
-        "spop",
-        -2,
-        WRITE | flag::FAST,
-        "1.0.0",
-        "O(N) in the members answered",
-        "Removes and returns random members",
-        spop,
-    ),
-    SET.row(
-        "srandmember",
-        -2,
-        READ | flag::LONG_REPLY,
-        "1.0.0",
-        "O(N) in the members answered",
-        "Returns random members",
-        srandmember,
-    ),
-    SET.row("sscan", -3, READ, "2.8.0", "O(1) for every call", "Iterates over the members", sscan),
-    SET.row(
-        "smove",
-        4,
-        WRITE | flag::FAST | flag::ANY_VALUES,
-        "1.0.0",
-        "O(1)",
-        "Moves a member to another set",
-        smove,
-    )
-    .with_keys(Keys::Span { first: 1, last: 2, step: 1 }),
+    Spec::of(ONE_KEY, "sadd", -3, WRITE | flag::DENYOOM | flag::FAST)
+        .complexity("O(N) in the members given")
+        .summary("Adds members")
+        .run(sadd),
+    Spec::of(ONE_KEY, "srem", -3, WRITE | flag::FAST)
+        .complexity("O(N) in the members given")
+        .summary("Removes members")
+        .run(srem),
+    Spec::of(ONE_KEY, "sismember", 3, READ | flag::FAST)
+        .summary("Tells whether a member exists")
+        .run(sismember),
+    Spec::of(ONE_KEY, "smismember", -3, READ | flag::FAST)
+        .since("6.2.0")
+        .complexity("O(N) in the members asked for")
+        .summary("Tells which members exist")
+        .run(smismember),
+    Spec::of(ONE_KEY, "scard", 2, READ | flag::FAST).summary("Number of members").run(scard),
+    Spec::of(ONE_KEY, "smembers", 2, READ | flag::LONG_REPLY)
+        .complexity("O(N) in the size of the set")
+        .summary("All members")
+        .run(smembers),
+    Spec::of(ONE_KEY, "spop", -2, WRITE | flag::FAST)
+        .complexity("O(N) in the members answered")
+        .summary("Removes and returns random members")
+        .run(spop),
+    Spec::of(ONE_KEY, "srandmember", -2, READ | flag::LONG_REPLY)
+        .complexity("O(N) in the members answered")
+        .summary("Returns random members")
+        .run(srandmember),
+    Spec::of(ONE_KEY, "sscan", -3, READ)
+        .since("2.8.0")
+        .complexity("O(1) for every call")
+        .summary("Iterates over the members")
+        .run(sscan),
+    Spec::of(ONE_KEY, "smove", 4, WRITE | flag::FAST | flag::ANY_VALUES)
+        .keys(Keys::Span { first: 1, last: 2, step: 1 })
+        .summary("Moves a member to another set")
+        .run(smove),
     combining("sinter", "Members that all of the sets have", |tx, args| answer(tx, args, Combination::Inter)),
     combining("sunion", "Members that any of the sets has", |tx, args| answer(tx, args, Combination::Union)),
     combining("sdiff", "Members of the first set that no other has", |tx, args| {
@@ -85,31 +64,31 @@ pub const COMMANDS: &[KeyCommand] = &[
     storing("sinterstore", "As SINTER, into a key", |tx, args| store(tx, args, Combination::Inter)),
     storing("sunionstore", "As SUNION, into a key", |tx, args| store(tx, args, Combination::Union)),
     storing("sdiffstore", "As SDIFF, into a key", |tx, args| store(tx, args, Combination::Diff)),
-    SET.row(
-        "sintercard",
-        -3,
-        READ | flag::ANY_VALUES,
-        "7.0.0",
-        COMBINING,
-        "Number of members that all of the sets have",
-        sintercard,
-    )
-    .with_keys(Keys::Find(counted_keys)),
+    Spec::of(ONE_KEY, "sintercard", -3, READ | flag::ANY_VALUES)
+        .keys(Keys::Find(counted_keys))
+        .since("7.0.0")
+        .complexity(COMBINING)
+        .summary("Number of members that all of the sets have")
+        .run(sintercard),
 ];
 
-const SET: Group = Group::Set;
+const ONE_KEY: Spec = Spec { group: Group::Set, ..super::ONE_KEY };
 const ALL: Keys = Keys::Span { first: 1, last: -1, step: 1 };
 const READ: u32 = flag::READONLY;
 const WRITE: u32 = flag::WRITE;
 const COMBINING: &str = "O(N) in the sizes of the sets";
 
 const fn combining(name: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
-    SET.row(name, -2, READ | flag::ANY_VALUES, "1.0.0", COMBINING, summary, run).with_keys(ALL)
+    Spec::of(ONE_KEY, name, -2, READ | flag::ANY_VALUES)
+        .keys(ALL)
+        .complexity(COMBINING)
+        .summary(summary)
+        .run(run)
 }
 
 const fn storing(name: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
     let flags = WRITE | flag::DENYOOM | flag::ANY_VALUES;
-    SET.row(name, -3, flags, "1.0.0", COMBINING, summary, run).with_keys(ALL)
+    Spec::of(ONE_KEY, name, -3, flags).keys(ALL).complexity(COMBINING).summary(summary).run(run)
 }
 
 fn sadd(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

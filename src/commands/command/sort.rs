@@ -24,32 +24,21 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use std::ops::Range;
 
 const SORT: Spec = Spec {
-    arity: -2,
     keys: Keys::Beyond { find: keys, beyond: names_others },
     complexity: "O(N+M*log(M)) where N is the number of elements and M the number of those answered",
     ..super::ONE_KEY
 };
 
+const STORING: u32 = flag::WRITE | flag::DENYOOM | flag::ANY_VALUES | flag::ANSWERS_TOO | flag::MAY_STORE;
+
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "sort",
-            flags: flag::WRITE | flag::DENYOOM | flag::ANY_VALUES | flag::ANSWERS_TOO | flag::MAY_STORE,
-            summary: "Elements of a list, set or sorted set in an order; may be kept in a key",
-            ..SORT
-        },
-        run: |tx, args| sort(tx, args, true),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "sort_ro",
-            flags: flag::READONLY | flag::ANY_VALUES,
-            since: "7.0.0",
-            summary: "As SORT, but keeps nothing",
-            ..SORT
-        },
-        run: |tx, args| sort(tx, args, false),
-    },
+    Spec::of(SORT, "sort", -2, STORING)
+        .summary("Elements of a list, set or sorted set in an order; may be kept in a key")
+        .run(|tx, args| sort(tx, args, true)),
+    Spec::of(SORT, "sort_ro", -2, flag::READONLY | flag::ANY_VALUES)
+        .since("7.0.0")
+        .summary("As SORT, but keeps nothing")
+        .run(|tx, args| sort(tx, args, false)),
 ];
 
 /// The options of SORT.

@@ -30,81 +30,30 @@ mod tests;
 const ONE_KEY: Spec = Spec { group: Group::Stream, since: "5.0.0", ..super::ONE_KEY };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xadd",
-            arity: -5,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            complexity: "O(1) for the new entry, O(N) for N entries that are trimmed",
-            summary: "Adds an entry to a stream, which may be trimmed at once",
-            ..ONE_KEY
-        },
-        run: xadd,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xlen",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            summary: "Number of entries",
-            ..ONE_KEY
-        },
-        run: xlen,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xrange",
-            arity: -4,
-            flags: flag::READONLY,
-            complexity: "O(N) where N is the number of entries answered",
-            summary: "Entries between two ids",
-            ..ONE_KEY
-        },
-        run: |tx, args| xrange(tx, args, false),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xrevrange",
-            arity: -4,
-            flags: flag::READONLY,
-            complexity: "O(N) where N is the number of entries answered",
-            summary: "Entries between two ids, the newest first",
-            ..ONE_KEY
-        },
-        run: |tx, args| xrange(tx, args, true),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xdel",
-            arity: -3,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) where N is the number of ids",
-            summary: "Removes entries of a stream",
-            ..ONE_KEY
-        },
-        run: xdel,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xtrim",
-            arity: -4,
-            flags: flag::WRITE,
-            complexity: "O(N) where N is the number of entries taken away",
-            summary: "Removes the oldest entries",
-            ..ONE_KEY
-        },
-        run: xtrim,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xsetid",
-            arity: -3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST | flag::OWN_RECORD,
-            summary: "Sets the last id of a stream and what is counted of it",
-            ..ONE_KEY
-        },
-        run: xsetid,
-    },
+    Spec::of(ONE_KEY, "xadd", -5, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .complexity("O(1) for the new entry, O(N) for N entries that are trimmed")
+        .summary("Adds an entry to a stream, which may be trimmed at once")
+        .run(xadd),
+    Spec::of(ONE_KEY, "xlen", 2, flag::READONLY | flag::FAST).summary("Number of entries").run(xlen),
+    Spec::of(ONE_KEY, "xrange", -4, flag::READONLY)
+        .complexity("O(N) where N is the number of entries answered")
+        .summary("Entries between two ids")
+        .run(|tx, args| xrange(tx, args, false)),
+    Spec::of(ONE_KEY, "xrevrange", -4, flag::READONLY)
+        .complexity("O(N) where N is the number of entries answered")
+        .summary("Entries between two ids, the newest first")
+        .run(|tx, args| xrange(tx, args, true)),
+    Spec::of(ONE_KEY, "xdel", -3, flag::WRITE | flag::FAST)
+        .complexity("O(N) where N is the number of ids")
+        .summary("Removes entries of a stream")
+        .run(xdel),
+    Spec::of(ONE_KEY, "xtrim", -4, flag::WRITE)
+        .complexity("O(N) where N is the number of entries taken away")
+        .summary("Removes the oldest entries")
+        .run(xtrim),
+    Spec::of(ONE_KEY, "xsetid", -3, flag::WRITE | flag::DENYOOM | flag::FAST | flag::OWN_RECORD)
+        .summary("Sets the last id of a stream and what is counted of it")
+        .run(xsetid),
 ];
 
 const TOO_SMALL: ClientError =

@@ -18,236 +18,87 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use std::ops::Range;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "get",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            summary: "Value of a key",
-            ..ONE_KEY
-        },
-        run: get,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "set",
-            arity: -3,
-            flags: flag::WRITE | flag::DENYOOM,
-            summary: "Sets a key, whatever it held; options set conditions and an expiry",
-            ..ONE_KEY
-        },
-        run: set,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "setnx",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Sets a key unless it exists",
-            ..ONE_KEY
-        },
-        run: setnx,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "setex",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            since: "2.0.0",
-            summary: "Sets a key with a time to live in seconds",
-            ..ONE_KEY
-        },
-        run: |tx, args| set_with_end(tx, args, "setex", TimeForm::SECONDS),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "psetex",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            since: "2.6.0",
-            summary: "Sets a key with a time to live in milliseconds",
-            ..ONE_KEY
-        },
-        run: |tx, args| set_with_end(tx, args, "psetex", TimeForm::MILLISECONDS),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "getset",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST | flag::ANSWERS_TOO,
-            summary: "Sets a key and returns its old value",
-            ..ONE_KEY
-        },
-        run: getset,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "getdel",
-            arity: 2,
-            flags: flag::WRITE | flag::FAST | flag::ANSWERS_TOO,
-            since: "6.2.0",
-            summary: "Returns a key's value and removes the key",
-            ..ONE_KEY
-        },
-        run: getdel,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "getex",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST | flag::ANSWERS_TOO,
-            since: "6.2.0",
-            summary: "Returns a key's value and sets or removes its expiry",
-            ..ONE_KEY
-        },
-        run: getex,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "strlen",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            since: "2.2.0",
-            summary: "Length of a key's value",
-            ..ONE_KEY
-        },
-        run: strlen,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "append",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            since: "2.0.0",
-            summary: "Adds to the end of a value",
-            ..ONE_KEY
-        },
-        run: append,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "setrange",
-            arity: 4,
-            flags: flag::WRITE | flag::DENYOOM,
-            since: "2.2.0",
-            complexity: "O(N) in the bytes written, wherever they go",
-            summary: "Writes over a part of a value; a gap before it becomes zeros",
-            ..ONE_KEY
-        },
-        run: setrange,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "getrange",
-            arity: 4,
-            flags: flag::READONLY,
-            since: "2.4.0",
-            complexity: "O(N) in the bytes answered",
-            summary: "Part of a value; negative positions count from the end",
-            ..ONE_KEY
-        },
-        run: getrange,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "substr",
-            arity: 4,
-            flags: flag::READONLY,
-            complexity: "O(N) in the bytes answered",
-            summary: "The old name of GETRANGE",
-            ..ONE_KEY
-        },
-        run: getrange,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "incr",
-            arity: 2,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Adds one to an integer",
-            ..ONE_KEY
-        },
-        run: |tx, args| add(tx, args, 1),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "decr",
-            arity: 2,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Subtracts one from an integer",
-            ..ONE_KEY
-        },
-        run: |tx, args| add(tx, args, -1),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "incrby",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Adds to an integer",
-            ..ONE_KEY
-        },
-        run: |tx, args| add(tx, args, int(args.get(2))?),
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "decrby",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            summary: "Subtracts from an integer",
-            ..ONE_KEY
-        },
-        run: decrby,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "incrbyfloat",
-            arity: 3,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            since: "2.6.0",
-            summary: "Adds to a number that may have decimals",
-            ..ONE_KEY
-        },
-        run: incrbyfloat,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "mget",
-            arity: -2,
-            flags: flag::READONLY | flag::FAST | flag::WHOLE_VALUES,
-            keys: Keys::Span { first: 1, last: -1, step: 1 },
-            complexity: "O(N) where N is the number of keys",
-            summary: "Values of several keys",
-            ..ONE_KEY
-        },
-        run: mget,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "mset",
-            arity: -3,
-            flags: flag::WRITE | flag::DENYOOM,
-            keys: Keys::Span { first: 1, last: -1, step: 2 },
-            since: "1.0.1",
-            complexity: "O(N) where N is the number of keys",
-            summary: "Sets several keys",
-            ..ONE_KEY
-        },
-        run: mset,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "msetnx",
-            arity: -3,
-            flags: flag::WRITE | flag::DENYOOM,
-            keys: Keys::Span { first: 1, last: -1, step: 2 },
-            since: "1.0.1",
-            complexity: "O(N) where N is the number of keys",
-            summary: "Sets several keys unless any of them exists",
-            ..ONE_KEY
-        },
-        run: msetnx,
-    },
+    Spec::of(ONE_KEY, "get", 2, flag::READONLY | flag::FAST).summary("Value of a key").run(get),
+    Spec::of(ONE_KEY, "set", -3, flag::WRITE | flag::DENYOOM)
+        .summary("Sets a key, whatever it held; options set conditions and an expiry")
+        .run(set),
+    Spec::of(ONE_KEY, "setnx", 3, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Sets a key unless it exists")
+        .run(setnx),
+    Spec::of(ONE_KEY, "setex", 4, flag::WRITE | flag::DENYOOM)
+        .since("2.0.0")
+        .summary("Sets a key with a time to live in seconds")
+        .run(|tx, args| set_with_end(tx, args, "setex", TimeForm::SECONDS)),
+    Spec::of(ONE_KEY, "psetex", 4, flag::WRITE | flag::DENYOOM)
+        .since("2.6.0")
+        .summary("Sets a key with a time to live in milliseconds")
+        .run(|tx, args| set_with_end(tx, args, "psetex", TimeForm::MILLISECONDS)),
+    Spec::of(ONE_KEY, "getset", 3, flag::WRITE | flag::DENYOOM | flag::FAST | flag::ANSWERS_TOO)
+        .summary("Sets a key and returns its old value")
+        .run(getset),
+    Spec::of(ONE_KEY, "getdel", 2, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
+        .since("6.2.0")
+        .summary("Returns a key's value and removes the key")
+        .run(getdel),
+    Spec::of(ONE_KEY, "getex", -2, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
+        .since("6.2.0")
+        .summary("Returns a key's value and sets or removes its expiry")
+        .run(getex),
+    Spec::of(ONE_KEY, "strlen", 2, flag::READONLY | flag::FAST)
+        .since("2.2.0")
+        .summary("Length of a key's value")
+        .run(strlen),
+    Spec::of(ONE_KEY, "append", 3, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .since("2.0.0")
+        .summary("Adds to the end of a value")
+        .run(append),
+    Spec::of(ONE_KEY, "setrange", 4, flag::WRITE | flag::DENYOOM)
+        .since("2.2.0")
+        .complexity("O(N) in the bytes written, wherever they go")
+        .summary("Writes over a part of a value; a gap before it becomes zeros")
+        .run(setrange),
+    Spec::of(ONE_KEY, "getrange", 4, flag::READONLY)
+        .since("2.4.0")
+        .complexity("O(N) in the bytes answered")
+        .summary("Part of a value; negative positions count from the end")
+        .run(getrange),
+    Spec::of(ONE_KEY, "substr", 4, flag::READONLY)
+        .complexity("O(N) in the bytes answered")
+        .summary("The old name of GETRANGE")
+        .run(getrange),
+    Spec::of(ONE_KEY, "incr", 2, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Adds one to an integer")
+        .run(|tx, args| add(tx, args, 1)),
+    Spec::of(ONE_KEY, "decr", 2, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Subtracts one from an integer")
+        .run(|tx, args| add(tx, args, -1)),
+    Spec::of(ONE_KEY, "incrby", 3, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Adds to an integer")
+        .run(|tx, args| add(tx, args, int(args.get(2))?)),
+    Spec::of(ONE_KEY, "decrby", 3, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .summary("Subtracts from an integer")
+        .run(decrby),
+    Spec::of(ONE_KEY, "incrbyfloat", 3, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .since("2.6.0")
+        .summary("Adds to a number that may have decimals")
+        .run(incrbyfloat),
+    Spec::of(ONE_KEY, "mget", -2, flag::READONLY | flag::FAST | flag::WHOLE_VALUES)
+        .keys(Keys::Span { first: 1, last: -1, step: 1 })
+        .complexity("O(N) where N is the number of keys")
+        .summary("Values of several keys")
+        .run(mget),
+    Spec::of(ONE_KEY, "mset", -3, flag::WRITE | flag::DENYOOM)
+        .keys(Keys::Span { first: 1, last: -1, step: 2 })
+        .since("1.0.1")
+        .complexity("O(N) where N is the number of keys")
+        .summary("Sets several keys")
+        .run(mset),
+    Spec::of(ONE_KEY, "msetnx", -3, flag::WRITE | flag::DENYOOM)
+        .keys(Keys::Span { first: 1, last: -1, step: 2 })
+        .since("1.0.1")
+        .complexity("O(N) where N is the number of keys")
+        .summary("Sets several keys unless any of them exists")
+        .run(msetnx),
 ];
 
 const ONE_KEY: Spec = Spec { group: Group::String, ..super::ONE_KEY };

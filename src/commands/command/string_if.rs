@@ -15,51 +15,23 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 const ONE_KEY: Spec = Spec { group: Group::String, since: "8.4.0", ..super::ONE_KEY };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "delex",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) in the length of the value",
-            summary: "Deletes a key if its value, or the digest of it, is or is not the one given",
-            ..ONE_KEY
-        },
-        run: delex,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "delifeq",
-            arity: 3,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) in the length of the value",
-            summary: "Deletes a key if it has this value",
-            ..ONE_KEY
-        },
-        run: delifeq,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "digest",
-            arity: 2,
-            flags: flag::READONLY | flag::FAST,
-            complexity: "O(N) in the length of the value",
-            summary: "Returns the digest of a value, for IFDEQ and IFDNE",
-            ..ONE_KEY
-        },
-        run: digest,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "msetex",
-            arity: -4,
-            flags: flag::WRITE | flag::DENYOOM,
-            keys: Keys::Find(msetex_keys),
-            complexity: "O(N) in the keys given",
-            summary: "Sets several keys and their expiry, all or none",
-            ..ONE_KEY
-        },
-        run: msetex,
-    },
+    Spec::of(ONE_KEY, "delex", -2, flag::WRITE | flag::FAST)
+        .complexity("O(N) in the length of the value")
+        .summary("Deletes a key if its value, or the digest of it, is or is not the one given")
+        .run(delex),
+    Spec::of(ONE_KEY, "delifeq", 3, flag::WRITE | flag::FAST)
+        .complexity("O(N) in the length of the value")
+        .summary("Deletes a key if it has this value")
+        .run(delifeq),
+    Spec::of(ONE_KEY, "digest", 2, flag::READONLY | flag::FAST)
+        .complexity("O(N) in the length of the value")
+        .summary("Returns the digest of a value, for IFDEQ and IFDNE")
+        .run(digest),
+    Spec::of(ONE_KEY, "msetex", -4, flag::WRITE | flag::DENYOOM)
+        .keys(Keys::Find(msetex_keys))
+        .complexity("O(N) in the keys given")
+        .summary("Sets several keys and their expiry, all or none")
+        .run(msetex),
 ];
 
 fn delex(tx: &mut Tx<'_>, args: &Args<'_>) -> Result<Reply, Stop> {

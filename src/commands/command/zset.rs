@@ -7,7 +7,7 @@
 use super::answer::{Answer, allow, scan};
 use super::draws::draw;
 use super::options::{ManyPop, pop_count, random_count, timeout_ms};
-use super::{Group, KeyCommand, Keys, flag, name_fits};
+use super::{Group, KeyCommand, Keys, Spec, flag, name_fits};
 use crate::types::zset::{Places, Scored, SortedSet, Window};
 use foldhash::HashMap;
 use haypile_base::error::{ClientError, Stop};
@@ -19,127 +19,82 @@ use haypile_storage::store::tx::{KeyRef, Tx};
 use smallvec::SmallVec;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    ZSET.row(
-        "zadd",
-        -4,
-        WRITE | flag::DENYOOM | flag::FAST,
-        "1.2.0",
-        "O(log N) for each member given",
-        "Adds members, or changes their scores",
-        |tx, args| zadd(tx, args, AddFlags::default()),
-    ),
-    ZSET.row(
-        "zincrby",
-        4,
-        WRITE | flag::DENYOOM | flag::FAST,
-        "1.2.0",
-        "O(log N)",
-        "Adds to a member's score",
-        |tx, args| zadd(tx, args, AddFlags { increment: true, ..AddFlags::default() }),
-    ),
-    ZSET.row(
-        "zrem",
-        -3,
-        WRITE | flag::FAST,
-        "1.2.0",
-        "O(log N) for each member given",
-        "Removes members",
-        zrem,
-    ),
-    ZSET.row("zcard", 2, READ | flag::FAST, "1.2.0", "O(1)", "Number of members", zcard),
-    ZSET.row("zscore", 3, READ | flag::FAST, "1.2.0", "O(1)", "Score of a member", zscore),
-    ZSET.row(
-        "zmscore",
-        -3,
-        READ | flag::FAST,
-        "6.2.0",
-        "O(N) in the members given",
-        "Scores of members",
-        zmscore,
-    ),
-    ZSET.row("zrank", -3, READ | flag::FAST, "2.0.0", RANKING, "Returns a member's rank", |tx, args| {
-        zrank(tx, args, false)
-    }),
-    ZSET.row(
-        "zrevrank",
-        -3,
-        READ | flag::FAST,
-        "2.0.0",
-        RANKING,
-        "Returns a member's rank, in reverse order",
-        |tx, args| zrank(tx, args, true),
-    ),
-    ZSET.row(
-        "zrandmember",
-        -2,
-        READ | flag::LONG_REPLY,
-        "6.2.0",
-        "O(N) in the members answered",
-        "Returns random members",
-        zrandmember,
-    ),
-    ZSET.row("zscan", -3, READ, "2.8.0", "O(1) for every call", "Iterates over the members", zscan),
-    ZSET.row(
-        "zpopmin",
-        -2,
-        WRITE | flag::FAST,
-        "5.0.0",
-        POPPING,
-        "Removes and returns the members with the lowest scores",
-        |tx, args| zpop(tx, args, false),
-    ),
-    ZSET.row(
-        "zpopmax",
-        -2,
-        WRITE | flag::FAST,
-        "5.0.0",
-        POPPING,
-        "Removes and returns the members with the highest scores",
-        |tx, args| zpop(tx, args, true),
-    ),
-    ZSET.row(
-        "zmpop",
-        -4,
-        WRITE | flag::ANY_VALUES,
-        "7.0.0",
-        POPPING,
-        "Removes and returns members at one end of the first set that has any",
-        |tx, args| zmpop(tx, args, 1),
-    )
-    .with_keys(Keys::Find(|args| ManyPop::keys(args, 1))),
-    ZSET.row(
-        "bzmpop",
-        -5,
-        WRITE | flag::BLOCKING | flag::ANY_VALUES,
-        "7.0.0",
-        POPPING,
-        "As ZMPOP; waits until a set has members",
-        |tx, args| zmpop(tx, args, 2),
-    )
-    .with_keys(Keys::Find(|args| ManyPop::keys(args, 2))),
-    ZSET.row(
-        "bzpopmin",
-        -3,
-        BLOCKING_POP,
-        "5.0.0",
-        "O(log N)",
-        "As ZPOPMIN on the first set that has members; waits until one has",
-        |tx, args| bzpop(tx, args, false),
-    )
-    .with_keys(ALL_BUT_LAST),
-    ZSET.row(
-        "bzpopmax",
-        -3,
-        BLOCKING_POP,
-        "5.0.0",
-        "O(log N)",
-        "As ZPOPMAX on the first set that has members; waits until one has",
-        |tx, args| bzpop(tx, args, true),
-    )
-    .with_keys(ALL_BUT_LAST),
+    Spec::of(ONE_KEY, "zadd", -4, WRITE | flag::DENYOOM | flag::FAST)
+        .complexity("O(log N) for each member given")
+        .summary("Adds members, or changes their scores")
+        .run(|tx, args| zadd(tx, args, AddFlags::default())),
+    Spec::of(ONE_KEY, "zincrby", 4, WRITE | flag::DENYOOM | flag::FAST)
+        .complexity("O(log N)")
+        .summary("Adds to a member's score")
+        .run(|tx, args| zadd(tx, args, AddFlags { increment: true, ..AddFlags::default() })),
+    Spec::of(ONE_KEY, "zrem", -3, WRITE | flag::FAST)
+        .complexity("O(log N) for each member given")
+        .summary("Removes members")
+        .run(zrem),
+    Spec::of(ONE_KEY, "zcard", 2, READ | flag::FAST).summary("Number of members").run(zcard),
+    Spec::of(ONE_KEY, "zscore", 3, READ | flag::FAST).summary("Score of a member").run(zscore),
+    Spec::of(ONE_KEY, "zmscore", -3, READ | flag::FAST)
+        .since("6.2.0")
+        .complexity("O(N) in the members given")
+        .summary("Scores of members")
+        .run(zmscore),
+    Spec::of(ONE_KEY, "zrank", -3, READ | flag::FAST)
+        .since("2.0.0")
+        .complexity(RANKING)
+        .summary("Returns a member's rank")
+        .run(|tx, args| zrank(tx, args, false)),
+    Spec::of(ONE_KEY, "zrevrank", -3, READ | flag::FAST)
+        .since("2.0.0")
+        .complexity(RANKING)
+        .summary("Returns a member's rank, in reverse order")
+        .run(|tx, args| zrank(tx, args, true)),
+    Spec::of(ONE_KEY, "zrandmember", -2, READ | flag::LONG_REPLY)
+        .since("6.2.0")
+        .complexity("O(N) in the members answered")
+        .summary("Returns random members")
+        .run(zrandmember),
+    Spec::of(ONE_KEY, "zscan", -3, READ)
+        .since("2.8.0")
+        .complexity("O(1) for every call")
+        .summary("Iterates over the members")
+        .run(zscan),
+    Spec::of(ONE_KEY, "zpopmin", -2, WRITE | flag::FAST)
+        .since("5.0.0")
+        .complexity(POPPING)
+        .summary("Removes and returns the members with the lowest scores")
+        .run(|tx, args| zpop(tx, args, false)),
+    Spec::of(ONE_KEY, "zpopmax", -2, WRITE | flag::FAST)
+        .since("5.0.0")
+        .complexity(POPPING)
+        .summary("Removes and returns the members with the highest scores")
+        .run(|tx, args| zpop(tx, args, true)),
+    Spec::of(ONE_KEY, "zmpop", -4, WRITE | flag::ANY_VALUES)
+        .keys(Keys::Find(|args| ManyPop::keys(args, 1)))
+        .since("7.0.0")
+        .complexity(POPPING)
+        .summary("Removes and returns members at one end of the first set that has any")
+        .run(|tx, args| zmpop(tx, args, 1)),
+    Spec::of(ONE_KEY, "bzmpop", -5, WRITE | flag::BLOCKING | flag::ANY_VALUES)
+        .keys(Keys::Find(|args| ManyPop::keys(args, 2)))
+        .since("7.0.0")
+        .complexity(POPPING)
+        .summary("As ZMPOP; waits until a set has members")
+        .run(|tx, args| zmpop(tx, args, 2)),
+    Spec::of(ONE_KEY, "bzpopmin", -3, BLOCKING_POP)
+        .keys(ALL_BUT_LAST)
+        .since("5.0.0")
+        .complexity("O(log N)")
+        .summary("As ZPOPMIN on the first set that has members; waits until one has")
+        .run(|tx, args| bzpop(tx, args, false)),
+    Spec::of(ONE_KEY, "bzpopmax", -3, BLOCKING_POP)
+        .keys(ALL_BUT_LAST)
+        .since("5.0.0")
+        .complexity("O(log N)")
+        .summary("As ZPOPMAX on the first set that has members; waits until one has")
+        .run(|tx, args| bzpop(tx, args, true)),
 ];
 
-pub(super) const ZSET: Group = Group::SortedSet;
+pub(super) const ONE_KEY: Spec = Spec { group: Group::SortedSet, since: "1.2.0", ..super::ONE_KEY };
 const READ: u32 = flag::READONLY;
 const WRITE: u32 = flag::WRITE;
 const BLOCKING_POP: u32 = WRITE | flag::BLOCKING | flag::FAST | flag::ANY_VALUES;

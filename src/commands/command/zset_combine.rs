@@ -7,8 +7,8 @@ pub(super) mod large;
 use super::answer::allow;
 use super::look_ups::{in_batches, indexes_of, is_better_read};
 use super::options::{int, intersection_limit};
-use super::zset::{ZSET, members};
-use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, flag};
+use super::zset::{ONE_KEY, members};
+use super::{Handler, KeyArg, KeyArgs, KeyCommand, Keys, Spec, flag};
 use crate::types::map::{spend_looking, spend_reading};
 use crate::types::set::Set;
 use crate::types::zset::builder::Builder;
@@ -50,13 +50,22 @@ const fn answering(
     summary: &'static str,
     run: Handler,
 ) -> KeyCommand {
-    let row = ZSET.row(name, -3, flag::READONLY | flag::ANY_VALUES, since, COMBINING, summary, run);
-    row.with_keys(Keys::Find(|args| Ok(key_args(source_keys(args, 1)?).collect())))
+    Spec::of(ONE_KEY, name, -3, flag::READONLY | flag::ANY_VALUES)
+        .keys(Keys::Find(|args| Ok(key_args(source_keys(args, 1)?).collect())))
+        .since(since)
+        .complexity(COMBINING)
+        .summary(summary)
+        .run(run)
 }
 
 const fn storing(name: &'static str, since: &'static str, summary: &'static str, run: Handler) -> KeyCommand {
     let flags = flag::WRITE | flag::DENYOOM | flag::ANY_VALUES;
-    ZSET.row(name, -4, flags, since, COMBINING, summary, run).with_keys(Keys::Find(store_keys))
+    Spec::of(ONE_KEY, name, -4, flags)
+        .keys(Keys::Find(store_keys))
+        .since(since)
+        .complexity(COMBINING)
+        .summary(summary)
+        .run(run)
 }
 
 /// The keys after their number, which is argument `at`.

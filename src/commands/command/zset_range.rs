@@ -4,8 +4,8 @@
 
 use super::answer::{Answer, allow};
 use super::options::int;
-use super::zset::ZSET;
-use super::{KeyCommand, Keys, flag};
+use super::zset::ONE_KEY;
+use super::{KeyCommand, Keys, Spec, flag};
 use crate::types::zset::builder::Builder;
 use crate::types::zset::{Bound, MemberRange, Places, ScoreRange, SortedSet, Window};
 use haypile_base::error::{ClientError, Stop};
@@ -18,103 +18,64 @@ use haypile_base::resp::reply::{Reply, Shape};
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    ZSET.row("zrange", -4, LONG_READ, "1.2.0", RANGING, "Members in a range", |tx, args| {
-        zrange(tx, args, Form::ANY)
-    }),
-    ZSET.row(
-        "zrevrange",
-        -4,
-        LONG_READ,
-        "1.2.0",
-        RANGING,
-        "Members in a range of ranks, from the last",
-        |tx, args| zrange(tx, args, Form::of(By::Rank, true)),
-    ),
-    ZSET.row("zrangebyscore", -4, LONG_READ, "1.0.5", RANGING, "Members in a range of scores", |tx, args| {
-        zrange(tx, args, Form::of(By::Score, false))
-    }),
-    ZSET.row(
-        "zrevrangebyscore",
-        -4,
-        LONG_READ,
-        "2.2.0",
-        RANGING,
-        "Members in a range of scores, from the greatest",
-        |tx, args| zrange(tx, args, Form::of(By::Score, true)),
-    ),
-    ZSET.row(
-        "zrangebylex",
-        -4,
-        LONG_READ,
-        "2.8.9",
-        RANGING,
-        "Returns members in a lexicographical range",
-        |tx, args| zrange(tx, args, Form::of(By::Member, false)),
-    ),
-    ZSET.row(
-        "zrevrangebylex",
-        -4,
-        LONG_READ,
-        "2.8.9",
-        RANGING,
-        "Returns members in a lexicographical range, in reverse order",
-        |tx, args| zrange(tx, args, Form::of(By::Member, true)),
-    ),
-    ZSET.row(
-        "zrangestore",
-        -5,
-        flag::WRITE | flag::DENYOOM | flag::ANY_VALUES,
-        "6.2.0",
-        RANGING,
-        "Stores the members in a range in another key",
-        zrangestore,
-    )
-    .with_keys(Keys::Span { first: 1, last: 2, step: 1 }),
-    ZSET.row(
-        "zcount",
-        4,
-        READ | flag::FAST,
-        "2.0.0",
-        COUNTING,
-        "Number of members in a range of scores",
-        |tx, args| count(tx, args, By::Score),
-    ),
-    ZSET.row(
-        "zlexcount",
-        4,
-        READ | flag::FAST,
-        "2.8.9",
-        COUNTING,
-        "Counts members in a lexicographical range",
-        |tx, args| count(tx, args, By::Member),
-    ),
-    ZSET.row(
-        "zremrangebyrank",
-        4,
-        flag::WRITE,
-        "2.0.0",
-        REMOVING,
-        "Removes members in a range of ranks",
-        |tx, args| remove(tx, args, By::Rank),
-    ),
-    ZSET.row(
-        "zremrangebyscore",
-        4,
-        flag::WRITE,
-        "1.2.0",
-        REMOVING,
-        "Removes members in a range of scores",
-        |tx, args| remove(tx, args, By::Score),
-    ),
-    ZSET.row(
-        "zremrangebylex",
-        4,
-        flag::WRITE,
-        "2.8.9",
-        REMOVING,
-        "Removes members in a lexicographical range",
-        |tx, args| remove(tx, args, By::Member),
-    ),
+    Spec::of(ONE_KEY, "zrange", -4, LONG_READ)
+        .complexity(RANGING)
+        .summary("Members in a range")
+        .run(|tx, args| zrange(tx, args, Form::ANY)),
+    Spec::of(ONE_KEY, "zrevrange", -4, LONG_READ)
+        .complexity(RANGING)
+        .summary("Members in a range of ranks, from the last")
+        .run(|tx, args| zrange(tx, args, Form::of(By::Rank, true))),
+    Spec::of(ONE_KEY, "zrangebyscore", -4, LONG_READ)
+        .since("1.0.5")
+        .complexity(RANGING)
+        .summary("Members in a range of scores")
+        .run(|tx, args| zrange(tx, args, Form::of(By::Score, false))),
+    Spec::of(ONE_KEY, "zrevrangebyscore", -4, LONG_READ)
+        .since("2.2.0")
+        .complexity(RANGING)
+        .summary("Members in a range of scores, from the greatest")
+        .run(|tx, args| zrange(tx, args, Form::of(By::Score, true))),
+    Spec::of(ONE_KEY, "zrangebylex", -4, LONG_READ)
+        .since("2.8.9")
+        .complexity(RANGING)
+        .summary("Returns members in a lexicographical range")
+        .run(|tx, args| zrange(tx, args, Form::of(By::Member, false))),
+    Spec::of(ONE_KEY, "zrevrangebylex", -4, LONG_READ)
+        .since("2.8.9")
+        .complexity(RANGING)
+        .summary("Returns members in a lexicographical range, in reverse order")
+        .run(|tx, args| zrange(tx, args, Form::of(By::Member, true))),
+    Spec::of(ONE_KEY, "zrangestore", -5, flag::WRITE | flag::DENYOOM | flag::ANY_VALUES)
+        .keys(Keys::Span { first: 1, last: 2, step: 1 })
+        .since("6.2.0")
+        .complexity(RANGING)
+        .summary("Stores the members in a range in another key")
+        .run(zrangestore),
+    Spec::of(ONE_KEY, "zcount", 4, READ | flag::FAST)
+        .since("2.0.0")
+        .complexity(COUNTING)
+        .summary("Number of members in a range of scores")
+        .run(|tx, args| count(tx, args, By::Score)),
+    Spec::of(ONE_KEY, "zlexcount", 4, READ | flag::FAST)
+        .since("2.8.9")
+        .complexity(COUNTING)
+        .summary("Counts members in a lexicographical range")
+        .run(|tx, args| count(tx, args, By::Member)),
+    Spec::of(ONE_KEY, "zremrangebyrank", 4, flag::WRITE)
+        .since("2.0.0")
+        .complexity(REMOVING)
+        .summary("Removes members in a range of ranks")
+        .run(|tx, args| remove(tx, args, By::Rank)),
+    Spec::of(ONE_KEY, "zremrangebyscore", 4, flag::WRITE)
+        .complexity(REMOVING)
+        .summary("Removes members in a range of scores")
+        .run(|tx, args| remove(tx, args, By::Score)),
+    Spec::of(ONE_KEY, "zremrangebylex", 4, flag::WRITE)
+        .since("2.8.9")
+        .complexity(REMOVING)
+        .summary("Removes members in a lexicographical range")
+        .run(|tx, args| remove(tx, args, By::Member)),
 ];
 
 const READ: u32 = flag::READONLY;

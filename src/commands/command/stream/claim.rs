@@ -14,29 +14,15 @@ use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xclaim",
-            arity: -6,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) where N is the number of ids",
-            summary: "Gives pending entries to another consumer",
-            ..ONE_KEY
-        },
-        run: xclaim,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xautoclaim",
-            arity: -6,
-            flags: flag::WRITE | flag::FAST,
-            since: "6.2.0",
-            complexity: "O(N) where N is the number of entries looked at",
-            summary: "Gives pending entries, from an id on, to another consumer",
-            ..ONE_KEY
-        },
-        run: xautoclaim,
-    },
+    Spec::of(ONE_KEY, "xclaim", -6, flag::WRITE | flag::FAST)
+        .complexity("O(N) where N is the number of ids")
+        .summary("Gives pending entries to another consumer")
+        .run(xclaim),
+    Spec::of(ONE_KEY, "xautoclaim", -6, flag::WRITE | flag::FAST)
+        .since("6.2.0")
+        .complexity("O(N) where N is the number of entries looked at")
+        .summary("Gives pending entries, from an id on, to another consumer")
+        .run(xautoclaim),
 ];
 
 /// Parameters of a claim.

@@ -13,31 +13,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 const DELETES: Spec = Spec {
-    flags: flag::WRITE | flag::FAST,
     since: "8.2.0",
     complexity: "O(N) where N is the number of ids, and with DELREF or ACKED O(N*G) for G groups",
     ..ONE_KEY
 };
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xdelex",
-            arity: -5,
-            summary: "Removes entries of a stream, with regard to its groups",
-            ..DELETES
-        },
-        run: xdelex,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xackdel",
-            arity: -6,
-            summary: "Acknowledges entries and removes them from the stream",
-            ..DELETES
-        },
-        run: xackdel,
-    },
+    Spec::of(DELETES, "xdelex", -5, flag::WRITE | flag::FAST)
+        .summary("Removes entries of a stream, with regard to its groups")
+        .run(xdelex),
+    Spec::of(DELETES, "xackdel", -6, flag::WRITE | flag::FAST)
+        .summary("Acknowledges entries and removes them from the stream")
+        .run(xackdel),
 ];
 
 /// What is answered for an id.

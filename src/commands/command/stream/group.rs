@@ -13,82 +13,37 @@ use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xgroup",
-            arity: -2,
-            flags: flag::WRITE,
-            keys: Keys::Find(keys),
-            complexity: "O(1), and O(N) to remove a group or a consumer with N pending entries",
-            summary: "Groups of consumers of a stream",
-            subcommands: &[
-                Spec {
-                    flags: flag::WRITE | flag::DENYOOM,
-                    ..subcommand("create", -5, "5.0.0", "O(1)", "Makes a group")
-                },
-                Spec {
-                    flags: flag::WRITE | flag::DENYOOM,
-                    ..subcommand("createconsumer", 5, "6.2.0", "O(1)", "Makes a consumer of a group")
-                },
-                subcommand(
-                    "delconsumer",
-                    5,
-                    "5.0.0",
-                    "O(N) where N is the number of its pending entries",
-                    "Removes a consumer with what is pending for it",
-                ),
-                subcommand(
-                    "destroy",
-                    4,
-                    "5.0.0",
-                    "O(N) where N is the number of its pending entries",
-                    "Removes a group",
-                ),
-                Spec {
-                    flags: flag::LOADING | flag::STALE,
-                    keys: Keys::None,
-                    ..subcommand("help", 2, "5.0.0", "O(1)", "Lists the subcommands")
-                },
-                subcommand("setid", -5, "5.0.0", "O(1)", "Sets the last id that a group was given"),
-            ],
-            ..ONE_KEY
-        },
-        run: xgroup,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xack",
-            arity: -4,
-            flags: flag::WRITE | flag::FAST,
-            complexity: "O(N) where N is the number of ids",
-            summary: "Acknowledges entries, which are pending no more",
-            ..ONE_KEY
-        },
-        run: xack,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xpending",
-            arity: -3,
-            flags: flag::READONLY,
-            complexity: "O(N) where N is the number of entries looked at, or of consumers for the summary",
-            summary: "Entries that wait to be acknowledged",
-            ..ONE_KEY
-        },
-        run: xpending,
-    },
+    Spec::of(ONE_KEY, "xgroup", -2, flag::WRITE)
+        .keys(Keys::Find(keys))
+        .complexity("O(1), and O(N) to remove a group or a consumer with N pending entries")
+        .summary("Groups of consumers of a stream")
+        .subcommands(SUBCOMMANDS)
+        .run(xgroup),
+    Spec::of(ONE_KEY, "xack", -4, flag::WRITE | flag::FAST)
+        .complexity("O(N) where N is the number of ids")
+        .summary("Acknowledges entries, which are pending no more")
+        .run(xack),
+    Spec::of(ONE_KEY, "xpending", -3, flag::READONLY)
+        .complexity("O(N) where N is the number of entries looked at, or of consumers for the summary")
+        .summary("Entries that wait to be acknowledged")
+        .run(xpending),
 ];
 
-const fn subcommand(
-    name: &'static str,
-    arity: i32,
-    since: &'static str,
-    complexity: &'static str,
-    summary: &'static str,
-) -> Spec {
-    let keys = Keys::Span { first: 2, last: 2, step: 1 };
-    Spec { name, arity, flags: flag::WRITE, keys, since, complexity, summary, ..ONE_KEY }
-}
+const ON_GROUP: Spec = ONE_KEY.keys(Keys::Span { first: 2, last: 2, step: 1 });
+const REMOVING: Spec = ON_GROUP.complexity("O(N) where N is the number of its pending entries");
+const SUBCOMMANDS: &[Spec] = &[
+    Spec::of(ON_GROUP, "create", -5, flag::WRITE | flag::DENYOOM).summary("Makes a group"),
+    Spec::of(ON_GROUP, "createconsumer", 5, flag::WRITE | flag::DENYOOM)
+        .since("6.2.0")
+        .summary("Makes a consumer of a group"),
+    Spec::of(REMOVING, "delconsumer", 5, flag::WRITE)
+        .summary("Removes a consumer with what is pending for it"),
+    Spec::of(REMOVING, "destroy", 4, flag::WRITE).summary("Removes a group"),
+    Spec::of(ONE_KEY, "help", 2, flag::LOADING | flag::STALE)
+        .keys(Keys::None)
+        .summary("Lists the subcommands"),
+    Spec::of(ON_GROUP, "setid", -5, flag::WRITE).summary("Sets the last id that a group was given"),
+];
 
 const HELP: &[&str] = &[
     "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

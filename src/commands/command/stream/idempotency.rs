@@ -11,29 +11,15 @@ use haypile_base::resp::reply::Reply;
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xcfgset",
-            arity: -2,
-            flags: flag::WRITE | flag::FAST,
-            since: "8.6.0",
-            complexity: "O(N) where N is the number of idempotent ids that are forgotten",
-            summary: "Sets how long a stream remembers idempotent ids, and how many",
-            ..ONE_KEY
-        },
-        run: xcfgset,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xidmprecord",
-            arity: 5,
-            flags: flag::WRITE | flag::DENYOOM | flag::FAST,
-            since: "8.6.2",
-            summary: "Gives an existing entry an idempotent id",
-            ..ONE_KEY
-        },
-        run: xidmprecord,
-    },
+    Spec::of(ONE_KEY, "xcfgset", -2, flag::WRITE | flag::FAST)
+        .since("8.6.0")
+        .complexity("O(N) where N is the number of idempotent ids that are forgotten")
+        .summary("Sets how long a stream remembers idempotent ids, and how many")
+        .run(xcfgset),
+    Spec::of(ONE_KEY, "xidmprecord", 5, flag::WRITE | flag::DENYOOM | flag::FAST)
+        .since("8.6.2")
+        .summary("Gives an existing entry an idempotent id")
+        .run(xidmprecord),
 ];
 
 /// The options of XCFGSET: name, greatest value, and unit.

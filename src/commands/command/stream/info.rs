@@ -11,40 +11,30 @@ use haypile_base::resp::reply::Reply;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
-pub const COMMANDS: &[KeyCommand] = &[KeyCommand {
-    spec: Spec {
-        name: "xinfo",
-        arity: -2,
-        flags: flag::READONLY,
-        keys: Keys::Find(super::group::keys),
-        complexity: "O(N) where N is the number of groups, consumers or entries that are told of",
-        summary: "What is known of a stream",
-        subcommands: &[
-            subcommand("consumers", 4, "Consumers of a group"),
-            subcommand("groups", 3, "Groups of a stream"),
-            Spec {
-                flags: flag::LOADING | flag::STALE,
-                keys: Keys::None,
-                complexity: "O(1)",
-                ..subcommand("help", 2, "Lists the subcommands")
-            },
-            subcommand("stream", -3, "A stream, in short or in full"),
-        ],
-        ..ONE_KEY
+pub const COMMANDS: &[KeyCommand] = &[Spec::of(ONE_KEY, "xinfo", -2, flag::READONLY)
+    .keys(Keys::Find(super::group::keys))
+    .complexity("O(N) where N is the number of groups, consumers or entries that are told of")
+    .summary("What is known of a stream")
+    .subcommands(SUBCOMMANDS)
+    .run(xinfo)];
+
+const SUBCOMMANDS: &[Spec] = &[
+    subcommand("consumers", 4, "Consumers of a group"),
+    subcommand("groups", 3, "Groups of a stream"),
+    Spec {
+        flags: flag::LOADING | flag::STALE,
+        keys: Keys::None,
+        complexity: "O(1)",
+        ..subcommand("help", 2, "Lists the subcommands")
     },
-    run: xinfo,
-}];
+    subcommand("stream", -3, "A stream, in short or in full"),
+];
 
 const fn subcommand(name: &'static str, arity: i32, summary: &'static str) -> Spec {
-    Spec {
-        name,
-        arity,
-        flags: flag::READONLY,
-        keys: Keys::Span { first: 2, last: 2, step: 1 },
-        complexity: "O(N) where N is the number of what is told of",
-        summary,
-        ..ONE_KEY
-    }
+    Spec::of(ONE_KEY, name, arity, flag::READONLY)
+        .keys(Keys::Span { first: 2, last: 2, step: 1 })
+        .complexity("O(N) where N is the number of what is told of")
+        .summary(summary)
 }
 
 const HELP: &[&str] = &[

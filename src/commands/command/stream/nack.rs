@@ -11,18 +11,11 @@ use haypile_base::util::quoted;
 use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
-pub const COMMANDS: &[KeyCommand] = &[KeyCommand {
-    spec: Spec {
-        name: "xnack",
-        arity: -7,
-        flags: flag::WRITE | flag::FAST,
-        since: "8.8.0",
-        complexity: "O(N) where N is the number of ids",
-        summary: "Gives pending entries back to their group without acknowledging them",
-        ..ONE_KEY
-    },
-    run: xnack,
-}];
+pub const COMMANDS: &[KeyCommand] = &[Spec::of(ONE_KEY, "xnack", -7, flag::WRITE | flag::FAST)
+    .since("8.8.0")
+    .complexity("O(N) where N is the number of ids")
+    .summary("Gives pending entries back to their group without acknowledging them")
+    .run(xnack)];
 
 /// What becomes of the number of deliveries.
 #[derive(Clone, Copy)]

@@ -15,30 +15,16 @@ use haypile_storage::store::row::StreamId;
 use haypile_storage::store::tx::Tx;
 
 pub const COMMANDS: &[KeyCommand] = &[
-    KeyCommand {
-        spec: Spec {
-            name: "xread",
-            arity: -4,
-            flags: flag::READONLY | flag::BLOCKING | flag::ANY_VALUES,
-            keys: Keys::Find(keys),
-            complexity: "O(N) for each stream, where N is the number of its entries answered",
-            summary: "Entries of several streams behind given ids",
-            ..ONE_KEY
-        },
-        run: xread,
-    },
-    KeyCommand {
-        spec: Spec {
-            name: "xreadgroup",
-            arity: -7,
-            flags: flag::WRITE | flag::BLOCKING | flag::ANY_VALUES | flag::ANSWERS_TOO,
-            keys: Keys::Find(keys),
-            complexity: "O(N) for each stream, where N is the number of its entries answered",
-            summary: "Entries of several streams that a group gives to one of its consumers",
-            ..ONE_KEY
-        },
-        run: xreadgroup,
-    },
+    Spec::of(ONE_KEY, "xread", -4, flag::READONLY | flag::BLOCKING | flag::ANY_VALUES)
+        .keys(Keys::Find(keys))
+        .complexity("O(N) for each stream, where N is the number of its entries answered")
+        .summary("Entries of several streams behind given ids")
+        .run(xread),
+    Spec::of(ONE_KEY, "xreadgroup", -7, flag::WRITE | flag::BLOCKING | flag::ANY_VALUES | flag::ANSWERS_TOO)
+        .keys(Keys::Find(keys))
+        .complexity("O(N) for each stream, where N is the number of its entries answered")
+        .summary("Entries of several streams that a group gives to one of its consumers")
+        .run(xreadgroup),
 ];
 
 /// The text of Redis 7.4.
