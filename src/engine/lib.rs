@@ -24,17 +24,13 @@
 //!
 //! # Terms
 //!
+//! The crate `storage` defines *row*, *element*, *effect*, *record*, *frame*, *version*, *generation* and *stable*.
+//!
 //! - A *table* is what Redis calls a database. A *latch* is a lock on a key, a table or a shard, held by a command that
 //!   lasts longer than one turn.
-//! - An *effect* is one change to one key, independent of the command: "the row is now this".
-//! - A *record* has the effects of one command in one shard's log. It is encoded as one checksummed *frame*, or as
-//!   several if it is large. The LSN counts the frames of a log.
-//! - A *version* is a number that a large value gets when it is created. It is part of its elements' keys, so a new
-//!   value never sees the elements of an old one. A *generation* is the same for an entire slot: the key prefix of its
-//!   data in RocksDB. To empty a slot, the shard gives it a new generation.
-//! - A record is *stable* when it is synced and depends on nothing that another shard's log could still lose. It is
-//!   *replicable* when it satisfies `appendfsync`, so that replicas may receive it. It is *acknowledgeable* when, in
-//!   addition, as many replicas as `consensus-level` asks for have it, so that the client may get its reply.
+//! - The *LSN* counts the frames of a shard's log.
+//! - A record is *replicable* when it satisfies `appendfsync`, so that replicas may receive it. It is *acknowledgeable*
+//!   when, in addition, as many replicas as `consensus-level` asks for have it, so that the client may get its reply.
 //!   In a cluster, a table whose writes need no replica is *async*: its replies leave once their record is replicable.
 //! - The *memtable* is the engine's own, and holds the writes of a shard that no SST file has yet. RocksDB's memtables
 //!   stay empty.
@@ -85,9 +81,6 @@
 //!
 //! # Write batches and garbage
 //!
-//! A small value is stored in its row. A large collection has a version and one element for each entry, and a change of
-//! one field reads and writes one element (see the crate `commands`).
-//!
 //! A pipeline often has many commands on one large collection or one short string, and so do the clients of one turn.
 //! Their changes are collected in a `WriteBatch` (`shard/write_batch.rs`), which the next of these commands reads
 //! first. The batch is logged and made visible once. Most pushes and pops of a single item need no handler there: they
@@ -95,9 +88,8 @@
 //! `Owner::end_batches` ends the batch before anything else uses the shard. Tests can turn off both fast paths, with
 //! `write-batch` and `list-ends` in `HAYPILE_WITHOUT`.
 //!
-//! Deleting a large collection deletes only its row. The compaction filter (`store/compaction_filter.rs`) removes the
-//! elements that no row refers to any more, and `scheduler/maintenance/space.rs` starts compactions for large ones.
-//! For all other garbage, `scheduler/maintenance/reclaim.rs` has the files probed, and compacts where it takes many bytes.
+//! Deleted collections leave garbage ("Small and large values" in the crate `storage`). `scheduler/maintenance/space.rs`
+//! starts compactions for large ones, and `scheduler/maintenance/reclaim.rs` wherever probes find many bytes of garbage.
 //!
 //! # A hop
 //!
@@ -184,29 +176,12 @@
 //!
 //! # From memory to files
 //!
-//! Nothing can undo what is in RocksDB's files, so they must never contain a change that the log could still lose.
-//! Writes continue while `scheduler/maintenance/flush.rs` takes a memtable through these stages, after checking that
-//! the disk has space:
-//!
-//! 1. `Beginning`: a new memtable begins. The old one, with the slot table of that moment, no longer changes
-//!    (`Data::freeze`).
-//! 2. `Writing`: a background pool sorts it and writes one SST file for each column family (`store/flush.rs`),
-//!    bypassing the page cache if the file system allows that (`store/sst_file.rs`).
-//! 3. `Written`: the files wait until the log is stable up to the last record in them.
-//! 4. `Ingesting`: RocksDB ingests the files, the rows last. After that, old log segments may be retired.
+//! The section of this name in the crate `storage` has the steps of a flush, and what stays in memory after it.
+//! `scheduler/maintenance/flush.rs` drives these steps, after checking that the disk has space.
 //!
 //! A memtable is flushed when it has used half of its share of the memory, or when recovery would have to replay too
 //! much of the log (`restart_seconds`). While flushes or compactions are behind, `scheduler/maintenance/write_rate.rs`
-//! says how fast the memtable may grow, and `scheduler/maintenance/pacer.rs` shares that rate among clients. Otherwise
-//! the threads that flush and compact yield their CPU every 150 µs (`util/yielding.rs`).
-//!
-//! The flushed memtable stays in memory as a cache while there is memory for it. Each write to a large hash, set or
-//! sorted set first reads its field or member. So a flush packs the fields and members that it has written into *name
-//! tables*, together with those of earlier flushes (`store/name_tables.rs`). The room that they leave holds small rows.
-//! Name tables get the memory that the memtable has left unused, so after a full memtable there are none.
-//!
-//! Readers on other threads get the memtables together with a snapshot of the files (`Data::reader`). Nothing is copied
-//! for that: when the core writes to a part of the memtable that a reader holds, it writes to a copy of that part.
+//! says how fast the memtable may grow, and `scheduler/maintenance/pacer.rs` shares that rate among clients.
 //!
 //! # Bounds on the disk
 //!
@@ -292,13 +267,8 @@
 //!
 //! # Decided and not built
 //!
-//! - **Writing the log elsewhere.** The core writes the log itself, into the page cache. With direct writes through the
-//!   ring, each reply would wait for the disk, however busy that is. A separate writer thread would have to be woken
-//!   for each turn and to wake the core, which lengthens the latency tail where CPUs are scarce. The core also renames
-//!   each new segment, which may wait for the file system.
-//! - **Indexes of our own for cold reads.** RocksDB searches its filters and indexes, which takes about a third of a
-//!   read's CPU time. Our own indexes would have to follow its compactions, read its kinds of filters, and have memory
-//!   beside its cache.
+//! The crate `storage` has the decisions about writing the log and about indexes for cold reads.
+//!
 //! - **Finer moves of slots.** Slots move between the shards of a primary, not of a replica, and in all tables
 //!   together. A node of a cluster balances only the slots of which it is the primary. A table has at most
 //!   `default_slot_num` slots.

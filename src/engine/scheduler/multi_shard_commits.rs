@@ -1,9 +1,7 @@
 //! Logs the writes of multi-shard transactions on one shard, in order of arrival.
 //!
-//! The commit point is the *commit record*: one record with the effects on all shards, in the log of the *coordinator
-//! shard*, which is the lowest shard that the transaction writes. Only after it do the other shards get their
-//! *participant records*. These come from the coordinator shard's core through one queue, and so in the order of its
-//! log.
+//! "A command on several shards" in the crate's documentation explains the records. Participant records come from the
+//! coordinator shard's core through one queue, and so in the order of its log.
 
 use super::commit_records::{CommitRecord, ParticipantRecordWork};
 use super::consistency::{is_async_encoded, is_async_work};

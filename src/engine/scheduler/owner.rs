@@ -1,7 +1,6 @@
 //! `Owner`: the shards of one core and the components that work on them, such as waiting commands, multi-shard
 //! transactions and scans.
 //!
-//! Each component has its own state and methods. It is given the shards and the `Context`, and does not know the owner.
 //! This file is the interface that the frontend calls; `turn.rs` has the order of a turn.
 
 use super::after_waiters::{AfterWaiters, Then};

@@ -1,7 +1,6 @@
 //! Flushing: a shard's memtable is written to SST files, which RocksDB ingests, and a new memtable begins.
 //!
-//! Nothing can undo what is in RocksDB's files. So they are ingested only when the log can no longer lose anything that
-//! they hold. Writes continue throughout. The crate's documentation walks through the stages.
+//! "From memory to files" in the crate `storage` walks through the stages, and says why the files wait for the log.
 
 use super::ingest::Ingest;
 use crate::scheduler::commit_records::CommitRecords;

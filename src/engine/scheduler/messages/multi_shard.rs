@@ -61,9 +61,7 @@ pub struct ParticipantWork<W> {
 /// A step of a multi-shard transaction: from the client's core to a shard's owner, or between the coordinator shard and
 /// a participant.
 ///
-/// The *coordinator shard* is the lowest shard that the transaction writes. Its log gets the *commit record*, which has
-/// the effects on every shard. The other shards then log their *participant records*. In the fields, `gather` is the
-/// transaction, `home` its coordinator shard, and `home_lsn` the LSN of the commit record.
+/// `gather` is the transaction, `home` its coordinator shard, and `home_lsn` the LSN of its commit record.
 pub enum Step {
     /// Latch, then fetch. Answered by `StepDone::Acquired`; without `wait`, by `Busy` if a latch is taken. With
     /// `yields`, clients that are blocked on these keys are served first. It must be false if the transaction waits
