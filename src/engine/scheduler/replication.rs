@@ -156,40 +156,34 @@ impl ShardReplication {
 
     /// Takes a request of the replication thread.
     pub fn take(&mut self, from: LinkId, what: Replicate, local: &mut LocalShard, context: &mut Context) {
+        let (id, now_ms) = (local.shard.id, context.clock.now_ms());
         match what {
             Replicate::HoldLog { from, room: extra_bytes } => {
                 local.shard.log.hold_for_readers(from.map(Lsn), extra_bytes)
             }
-            Replicate::BeginSegment => damaged_log::leave_segment(local, context.clock.now_ms()),
+            Replicate::BeginSegment => damaged_log::leave_segment(local, now_ms),
             Replicate::RetireSegment { shard, first } => {
                 damaged_log::retire_segment(local, shard, Lsn(first))
             }
             Replicate::KeepFiles(keep) => {
                 let is_settled = local.upkeep.sealing.keep_files(keep);
                 let files = is_settled.then(|| LiveFiles::of(local.shard.data.store.reader()));
-                answer(local.shard.id, from, Replicated::Files(files), context);
+                answer(id, from, Replicated::Files(files), context);
             }
             Replicate::Relocate(step) => {
                 let answered = relocation::take(step, local, !self.copying.is_empty());
-                context.outgoing.extend(answered.map(|what| message(local.shard.id, from, what)));
+                context.outgoing.extend(answered.map(|what| message(id, from, what)));
             }
-            Replicate::Repair(step) => {
-                answer(local.shard.id, from, repair::take(step, local, context.clock.now_ms()), context)
-            }
-            Replicate::Pause(pauses) => answer(local.shard.id, from, numbers::pause(local, pauses), context),
+            Replicate::Repair(step) => answer(id, from, repair::take(step, local, now_ms), context),
+            Replicate::Pause(pauses) => answer(id, from, numbers::pause(local, pauses), context),
             Replicate::Commit(commit) => local.large_commits.push(LargeCommit::of_replicated(*commit)),
-            Replicate::Numbers => {
-                answer(local.shard.id, from, Replicated::Numbers(numbers::of(local)), context)
+            Replicate::Numbers => answer(id, from, Replicated::Numbers(numbers::of(local)), context),
+            Replicate::RecordNames => {
+                answer(id, from, Replicated::RecordNames(local.shard.data.slots.record_names()), context)
             }
-            Replicate::RecordNames => answer(
-                local.shard.id,
-                from,
-                Replicated::RecordNames(local.shard.data.slots.record_names()),
-                context,
-            ),
             Replicate::AppendRun(run) => match run.batches() {
                 Ok(batches) => self.take(from, Replicate::Append(batches), local, context),
-                Err(error) => self.refuse(local.shard.id, from, error.to_string(), context),
+                Err(error) => self.refuse(id, from, error.to_string(), context),
             },
             Replicate::Append(batches) if local.shard.is_full() => self.join_waiting(from, batches),
             what => self.queue.push_back((from, what)),
@@ -234,13 +228,7 @@ impl ShardReplication {
                 {
                     None
                 }
-                Replicate::Append(batches) => self.append(from, batches, &mut budget, local, context),
-                Replicate::Prepare { bytes } => self.prepare(from, bytes, local, context),
-                Replicate::Copy { table, slot, entries } => {
-                    self.copy_in(from, (table, slot), entries, local, context)
-                }
-                Replicate::Rewind(batch) => self.rewind(from, batch, &mut budget, local, context),
-                other => self.handle_request(from, other, local, context),
+                other => self.handle_request(from, other, &mut budget, local, context),
             };
             moved |= budget < Knob::ReplicaTakenBytes.lower(REPLICA_TAKEN_PER_TURN_BYTES) || left.is_none();
             if let Some(left) = left {
@@ -280,11 +268,10 @@ impl ShardReplication {
                 Replicate::Append(_) | Replicate::Prepare { .. } => is_free && takes_records,
                 _ => false,
             };
-            let left = match what {
-                _ if !may_pass => Some(what),
-                Replicate::Append(batches) => self.append(from, batches, &mut budget, local, context),
-                Replicate::Prepare { bytes } => self.prepare(from, bytes, local, context),
-                _ => self.handle_request(from, what, local, context),
+            let left = if may_pass {
+                self.handle_request(from, what, &mut budget, local, context)
+            } else {
+                Some(what)
             };
             if let Some(left) = left {
                 if !waiting.contains(&from.ticket) {
@@ -335,17 +322,23 @@ impl ShardReplication {
         self.adopting.iter().any(|of| of.from.ticket == link.ticket)
     }
 
-    /// Handles a request that carries no data, or notes it for later. Returns the request if the disk has no space for
-    /// it.
+    /// Handles a queued request, or notes it for later. Returns what is left of it if that has to wait.
     fn handle_request(
         &mut self,
         from: LinkId,
         what: Replicate,
+        budget: &mut usize,
         local: &mut LocalShard,
         context: &mut Context,
     ) -> Option<Replicate> {
         let LocalShard { shard, upkeep: maintenance, intake: ingest, .. } = local;
         match what {
+            Replicate::Append(batches) => return self.append(from, batches, budget, local, context),
+            Replicate::Prepare { bytes } => return self.prepare(from, bytes, local, context),
+            Replicate::Rewind(batch) => return self.rewind(from, batch, budget, local, context),
+            Replicate::Copy { table, slot, entries } => {
+                return self.copy_in(from, (table, slot), entries, local, context);
+            }
             Replicate::TakeOffice { slots, term, anew } => {
                 return begin_primary_term(from, slots, (term, anew), local, context);
             }
@@ -386,12 +379,6 @@ impl ShardReplication {
             Replicate::BeginTerm => {
                 let term = begin_term(shard);
                 answer(shard.id, from, Replicated::TermBegun(term), context);
-            }
-            Replicate::Append(_)
-            | Replicate::Prepare { .. }
-            | Replicate::Copy { .. }
-            | Replicate::Rewind(_) => {
-                unreachable!("`advance` handles the requests with data")
             }
             Replicate::HoldLog { .. }
             | Replicate::BeginSegment
