@@ -217,8 +217,9 @@ impl Tasks {
         if needs_pool && task.needs_reserve(&local.shard) {
             (task.length, why) = (task.length.max(Length::Long), Attempt::Stalled);
         }
-        task.times.begin(why.cause(), context);
-        task.waits_for = WaitsFor::after(&why);
+        let (waits_for, cause) = WaitsFor::after(&why);
+        task.times.begin(cause, context);
+        task.waits_for = waits_for;
         match why {
             Attempt::Done(..) => unreachable!("a finished command does not wait"),
             Attempt::Stalled => {

@@ -14,7 +14,7 @@ const SHRINKS_MS: u64 = 1000;
 
 /// `T` identifies a command that waits.
 pub struct Window<T> {
-    max_bytes: usize,
+    pub(super) max_bytes: usize,
     size: usize,
     running: usize,
     /// When a command last ended, or the window last grew without that.

@@ -14,7 +14,6 @@ use haypile_base::clock::Moment;
 use haypile_base::error::{ClientError, Stop};
 use haypile_base::knobs::Knob;
 use haypile_base::limits::{self, pacing::SMALL_REQUEST_BYTES};
-use haypile_base::metrics::slow::Cause;
 use haypile_base::resp::reply::Reply;
 use haypile_base::sometimes;
 use haypile_commands::command::flag;
@@ -38,19 +37,6 @@ pub(super) enum Attempt {
     Postponed,
     /// Its reply is long, and clients have many such left to read.
     LacksMemory,
-}
-
-impl Attempt {
-    pub fn cause(&self) -> Cause {
-        match self {
-            Attempt::Done(..) => unreachable!("a finished command does not wait"),
-            Attempt::Stalled => Cause::WriteStall,
-            Attempt::Latched | Attempt::Awaited(_) => Cause::Keys,
-            Attempt::Cold(_) => Cause::Disk,
-            Attempt::TooLong => Cause::LongCommand,
-            Attempt::Postponed | Attempt::LacksMemory => Cause::Replies,
-        }
-    }
 }
 
 /// The client of a command.

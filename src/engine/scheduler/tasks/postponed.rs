@@ -16,8 +16,8 @@ const READ_BYTES: usize = 16 << 10;
 const READS_MIN: usize = 256;
 
 /// The ids of the postponed tasks, and what they wait for.
+#[derive(Default)]
 pub struct Postponed {
-    max_bytes: usize,
     /// The replies that each core has not taken yet, and their sum.
     untaken: Vec<usize>,
     untaken_bytes: usize,
@@ -64,30 +64,15 @@ impl RoundRobin {
     }
 }
 
-impl Default for Postponed {
-    fn default() -> Postponed {
-        Postponed::new(usize::MAX / 4)
-    }
-}
-
 impl Postponed {
     /// Replies of up to twice `max_bytes` may be on their way.
     pub fn new(max_bytes: usize) -> Postponed {
-        let (untaken, untaken_bytes, begun, short, for_memory, gone) = Default::default();
-        Postponed {
-            max_bytes,
-            untaken,
-            untaken_bytes,
-            begun,
-            short,
-            for_memory,
-            long: Window::new(max_bytes),
-            gone,
-        }
+        Postponed { long: Window::new(max_bytes), ..Postponed::default() }
     }
 
+    #[inline]
     pub fn max_bytes(&self) -> usize {
-        self.max_bytes
+        self.long.max_bytes
     }
 
     pub fn count(&self) -> usize {
@@ -108,7 +93,7 @@ impl Postponed {
     #[inline]
     pub fn note_taken(&mut self, has_taken_all: impl Fn(CoreId) -> bool) {
         // Looking at another core's end of a lane is a cache miss.
-        if self.untaken_bytes < self.max_bytes / 2 {
+        if self.untaken_bytes < self.max_bytes() / 2 {
             return;
         }
         for (core, bytes) in self.untaken.iter_mut().enumerate() {
@@ -122,12 +107,12 @@ impl Postponed {
     /// leaves room for new clients.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.untaken_bytes >= 2 * self.max_bytes
+        self.untaken_bytes >= 2 * self.max_bytes()
     }
 
     /// Whether more may be read from disk while so many reads are under way.
     pub(super) fn may_read(&self, reads: usize) -> bool {
-        reads < READS_MIN.max(self.max_bytes / READ_BYTES)
+        reads < READS_MIN.max(self.max_bytes() / READ_BYTES)
     }
 
     /// `has_begun`: the task holds what it has read so far, so it must end before others begin.
@@ -141,7 +126,7 @@ impl Postponed {
 
     /// The next task to retry. The first of a turn goes on even if new commands use up half of the bytes.
     pub(super) fn pop(&mut self, reads: usize, is_first: bool, context: &Context) -> Option<usize> {
-        let has_room = if is_first { !self.is_full() } else { self.untaken_bytes < self.max_bytes };
+        let has_room = if is_first { !self.is_full() } else { self.untaken_bytes < self.max_bytes() };
         if !has_room || !self.may_read(reads) {
             return None;
         }
@@ -157,7 +142,7 @@ impl Postponed {
     /// core that takes replies does not wake their sender.
     pub(super) fn awaits_cores(&self, reads: usize) -> bool {
         self.count() > 0
-            && (self.untaken_bytes >= self.max_bytes
+            && (self.untaken_bytes >= self.max_bytes()
                 || self.begun.len() + self.short.count > 0 && self.may_read(reads))
     }
 

@@ -9,6 +9,7 @@ use crate::shard::snapshot::ReaderGuard;
 use crate::shard::state::{Shard, WriteKind};
 use haypile_base::limits;
 use haypile_base::limits::pacing::{OVERDUE_MS, RESUMED_PER_TURN_MAX_BYTES, SMALL_REQUEST_BYTES};
+use haypile_base::metrics::slow::Cause;
 use haypile_commands::command::flag;
 use haypile_storage::binlog::Lsn;
 
@@ -34,14 +35,16 @@ pub(super) enum WaitsFor {
 }
 
 impl WaitsFor {
-    pub fn after(attempt: &Attempt) -> WaitsFor {
+    /// What a task waits for after this attempt, and what the slow log calls that wait.
+    pub fn after(attempt: &Attempt) -> (WaitsFor, Cause) {
         match attempt {
             Attempt::Done(..) => unreachable!("a finished command does not wait"),
-            Attempt::Stalled => WaitsFor::Shard,
-            Attempt::Awaited(_) => WaitsFor::BlockedClients,
-            Attempt::Latched => WaitsFor::Latches,
-            Attempt::Cold(_) => WaitsFor::Disk,
-            Attempt::TooLong | Attempt::Postponed | Attempt::LacksMemory => WaitsFor::Replies,
+            Attempt::Stalled => (WaitsFor::Shard, Cause::WriteStall),
+            Attempt::Awaited(_) => (WaitsFor::BlockedClients, Cause::Keys),
+            Attempt::Latched => (WaitsFor::Latches, Cause::Keys),
+            Attempt::Cold(_) => (WaitsFor::Disk, Cause::Disk),
+            Attempt::TooLong => (WaitsFor::Replies, Cause::LongCommand),
+            Attempt::Postponed | Attempt::LacksMemory => (WaitsFor::Replies, Cause::Replies),
         }
     }
 }
