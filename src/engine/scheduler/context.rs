@@ -245,6 +245,11 @@ impl Context {
         self.map.hash_of(table, self.setting.hash)
     }
 
+    /// Whether this node may expire or evict keys now. That is the primary's work, and it rests while writes are paused.
+    pub(super) fn may_delete_keys(&self) -> bool {
+        !self.published.is_read_only() && !self.paused_writes && !self.keeps_expired
+    }
+
     /// Whether the writes of a table need no replica.
     pub fn is_async(&self, table: TableId) -> bool {
         self.published.is_async(table, self.setting.consensus_level)

@@ -118,10 +118,7 @@ impl Expiry {
         let (until_ms, monotonic_ms) = (until_ms(context), context.clock.monotonic_ms());
         // A replica deletes nothing by itself: its primary's log says when.
         let expires = until_ms > 0 && !context.published.is_read_only();
-        let admits = expires
-            && !context.paused_writes
-            && !context.keeps_expired
-            && shard.may_write(WriteKind::DELETION);
+        let admits = expires && context.may_delete_keys() && shard.may_write(WriteKind::DELETION);
         self.memtable_lag_ms = if admits { self.expire_written(shard, context) } else { 0 };
         if !expires || self.round.is_some() || monotonic_ms < self.next_ms {
             return;
@@ -248,7 +245,7 @@ impl Expiry {
         context: &mut Context,
     ) -> Vec<DueKey> {
         // The node may have become a replica, or begun a failover or a pause, since the search was started.
-        let expires = !context.keeps_expired && !context.paused_writes && !context.published.is_read_only();
+        let expires = context.may_delete_keys();
         let mut cold = Vec::new();
         for key in due {
             let may_write = expires && shard.may_write(WriteKind::DELETION) && shard.log.has_capacity();

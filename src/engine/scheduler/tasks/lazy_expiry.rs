@@ -17,11 +17,7 @@ use haypile_storage::store::tx::{Change, Effect};
 #[cold]
 pub fn delete_expired(call: &Call<'_>, shard: &mut Shard, context: &mut Context) {
     shard.end_batch();
-    if context.published.is_read_only()
-        || context.paused_writes
-        || context.keeps_expired
-        || !shard.may_write(WriteKind::DELETION)
-    {
+    if !context.may_delete_keys() || !shard.may_write(WriteKind::DELETION) {
         return;
     }
     // Expiry is not the client's own change, so NOLOOP of CLIENT TRACKING does not apply.

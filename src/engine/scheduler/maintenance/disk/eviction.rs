@@ -100,11 +100,7 @@ impl Eviction {
     /// Evicts from the last sample, or has the next one read.
     pub fn advance(&mut self, shard: &mut Shard, sizes: &mut DataSizes, context: &mut Context) {
         let (policy, monotonic_ms) = (context.disk.settings.policy, context.clock.monotonic_ms());
-        // Like expiry, this is the primary's work, and it rests while writes are paused.
-        let may_write = !context.published.is_read_only()
-            && !context.published.is_loading()
-            && !context.paused_writes
-            && !context.keeps_expired;
+        let may_write = context.may_delete_keys() && !context.published.is_loading();
         // The bound may have been raised or removed since `want`.
         let is_over = |of| {
             context.disk.limits().any(|(bounded, limit)| bounded == of && context.disk.data(of).bytes > limit)
