@@ -18,7 +18,7 @@ use haypile_base::config::Fsync;
 use haypile_base::error::ClientError;
 use haypile_base::invariant;
 use haypile_base::knobs;
-use haypile_base::resp::reply::Reply;
+use haypile_base::slot::ShardId;
 use haypile_base::sometimes;
 use haypile_io::runtime::reaper;
 use haypile_storage::binlog::{Lsn, Txn};
@@ -80,6 +80,11 @@ pub fn done(txn_id: MultiShardId, done: StepDone, context: &mut Context) {
     context.send(txn_id.core, Message::StepDone(done));
 }
 
+/// Reports that the transaction has failed on this shard.
+pub(super) fn fail(txn_id: MultiShardId, shard: ShardId, why: ClientError, context: &mut Context) {
+    done(txn_id, StepDone::Failed { gather: txn_id, shard, reply: why.into() }, context);
+}
+
 /// Whether this is a commit that needs a shard whose disk is full. What is committed already is never refused.
 fn is_refused(step: &Step, local: &LocalShard, context: &Context) -> bool {
     let here = local.shard.accepted_writes();
@@ -126,8 +131,7 @@ fn refuse(step: Step, why: ClientError, context: &mut Context) {
     else {
         unreachable!("only commits are refused")
     };
-    let reply = Reply::Error(why);
-    done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
+    fail(txn_id, shard, why, context);
     reaper::free(step);
 }
 
@@ -225,10 +229,8 @@ fn write(step: Step, local: &mut LocalShard, context: &mut Context) {
     local.charging(client, |local| log(step, local, context));
     // What commits while room is awaited makes room.
     if let Some(ms) = local.upkeep.pacer.wait_ms(client).filter(|_| local.shard.room != Room::Awaited) {
-        context.send(
-            client.core,
-            Message::Paced { conn: client.conn, until_ms: context.clock.monotonic_ms() + ms },
-        );
+        let until_ms = context.clock.monotonic_ms() + ms;
+        context.send(client.core, Message::Paced { conn: client.conn, until_ms });
     }
 }
 

@@ -8,7 +8,7 @@ use super::failure;
 use super::jobs::JobResult;
 use super::local::{LocalShard, LocalShards};
 use super::messages::{ClientId, Fetch, Fetched, Message, MultiShardId, Step, StepDone};
-use super::multi_shard_commits;
+use super::multi_shard_commits::{self, fail};
 use super::tasks::pending_reads::Brought;
 use crate::shard::hot::RowNameRef;
 use crate::shard::invariants::Uncached;
@@ -65,19 +65,12 @@ impl MultiShardSteps {
                 let local = local.of_mut(share.shard);
                 multi_shard_commits::take(step, local, context);
             }
+            Step::Lend { gather: txn_id, shard, .. } if local.of(shard).shard.has_failed() => {
+                fail(txn_id, shard, ClientError::DISK_FAILED, context);
+            }
             Step::Lend { gather: txn_id, shard, names } => {
-                let (local, after) = (local.of(shard), Lsn::ZERO);
-                let done = match local.shard.has_failed() {
-                    true => {
-                        StepDone::Failed { gather: txn_id, shard, reply: ClientError::DISK_FAILED.into() }
-                    }
-                    false => StepDone::Acquired {
-                        gather: txn_id,
-                        shard,
-                        fetched: lent(&names, local, context),
-                        after,
-                    },
-                };
+                let fetched = lent(&names, local.of(shard), context);
+                let done = StepDone::Acquired { gather: txn_id, shard, fetched, after: Lsn::ZERO };
                 context.send(txn_id.core, Message::StepDone(done));
             }
             Step::AwaitCopies { .. } | Step::TurnAway { .. } => unreachable!("`Owner::step` takes these"),
@@ -115,8 +108,7 @@ impl MultiShardSteps {
         let shard = local.shard.id;
         if txn_id.conn != 0 {
             self.acquiring.remove(&(txn_id, shard));
-            let failed = StepDone::Failed { gather: txn_id, shard, reply: error.clone().into() };
-            context.send(txn_id.core, Message::StepDone(failed));
+            fail(txn_id, shard, error.clone(), context);
         } else if latch(txn_id, request, true, local, context) {
             let acquiring = self.resume(txn_id, shard);
             self.fetch(txn_id, acquiring, None, local, context);
@@ -222,8 +214,7 @@ impl MultiShardSteps {
         let shard = local.shard.id;
         let Acquiring { ref names, fetch, .. } = acquiring;
         if txn_id.conn != 0 && fetch != Fetch::Nothing && context.is_incomplete(|| names.clone()) {
-            let failed = StepDone::Failed { gather: txn_id, shard, reply: ClientError::INCOMPLETE.into() };
-            return context.send(txn_id.core, Message::StepDone(failed));
+            return fail(txn_id, shard, ClientError::INCOMPLETE, context);
         }
         if fetch == Fetch::Reader {
             let (data, hash_of) = (&mut local.shard.data, |table| context.hash_of(table));

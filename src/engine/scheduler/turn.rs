@@ -27,7 +27,6 @@ use haypile_base::error::{ClientError, Fault};
 use haypile_base::knobs;
 use haypile_base::limits;
 use haypile_base::resp::args::{Args, Span};
-use haypile_base::resp::reply::Reply;
 use haypile_base::slot::{CoreId, ShardId};
 use haypile_commands::command::hash_expire::DROP_EXPIRED;
 use haypile_storage::binlog::Lsn;
@@ -538,15 +537,14 @@ impl Owner {
     }
 
     fn large_refused(&mut self, at: LocalIndex, of: CommitOf, why: ClientError) {
-        let (context, reply) = (&mut self.context, Reply::Error(why));
+        let context = &mut self.context;
         match of {
             CommitOf::Task { id, .. } => {
-                self.tasks.finish(id, reply, Lsn::ZERO, &mut self.local, context);
+                self.tasks.finish(id, why.into(), Lsn::ZERO, &mut self.local, context)
             }
             CommitOf::Home { gather: txn_id, .. } => {
-                let shard = self.local[at].shard.id;
                 self.local[at].async_commits.remove(&txn_id);
-                multi_shard_commits::done(txn_id, StepDone::Failed { gather: txn_id, shard, reply }, context);
+                multi_shard_commits::fail(txn_id, self.local[at].shard.id, why, context);
             }
             // A primary's record is refused only if its link has ended. The link's later requests build on the record,
             // so they are dropped too.
