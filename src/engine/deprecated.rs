@@ -86,9 +86,7 @@ impl Context {
     ) {
         self.respond_from_pool(to, work)
     }
-}
 
-impl Context {
     #[deprecated(note = "use `generations_expired_elsewhere`")]
     pub fn followed_data(&self, slots: &SlotTable) -> FxHashSet<Generation> {
         self.generations_expired_elsewhere(slots)

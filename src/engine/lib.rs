@@ -5,7 +5,7 @@
 //! core works in *turns*: it takes events, runs commands, writes the logs, and sends replies.
 //!
 //! Below, paths that begin with `store/` are in the crate `storage`; `command/` and `types/` in `commands`; `runtime/` in
-//! `io`; `resp/` and `util/` in `base`; `conn/` and `request/` in `frontend`.
+//! `io`; `resp/` in `base`; `conn/` and `request/` in `frontend`.
 //!
 //! # Modules
 //!

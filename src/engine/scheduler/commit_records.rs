@@ -81,7 +81,7 @@ impl CommitRecords {
 
     /// The next commit record whose participant records may be sent, now that the log has reached `ready`.
     pub fn next_to_send(&mut self, ready: Lsn) -> Option<(Lsn, CommitRecord)> {
-        if self.to_send.front()?.0 <= ready { self.to_send.pop_front() } else { None }
+        self.to_send.pop_front_if(|(lsn, _)| *lsn <= ready)
     }
 
     /// Notes that a commit record has been logged.
@@ -102,15 +102,10 @@ impl CommitRecords {
         );
         let last = entry(&mut self.persisted, shard);
         *last = (*last).max(number);
-        while let Some((_, participants)) = self.open.front() {
-            let done = |participant: &Participant| {
-                self.persisted
-                    .iter()
-                    .any(|(shard, last)| *shard == participant.shard && *last >= participant.number)
-            };
-            if !participants.iter().all(done) {
-                break;
-            }
+        let is_done = |of: &Participant| {
+            self.persisted.iter().any(|(shard, last)| *shard == of.shard && *last >= of.number)
+        };
+        while self.open.front().is_some_and(|(_, participants)| participants.iter().all(is_done)) {
             self.open.pop_front();
         }
     }

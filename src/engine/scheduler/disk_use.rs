@@ -2,8 +2,9 @@
 //! and never wait for it.
 
 use haypile_base::slot::{ShardId, TableId};
+use haypile_base::util::locked;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A node's share of a table's bound falls only this long after it has handed slots over. By then its shards have
@@ -47,6 +48,7 @@ pub struct NodeUsage {
 
 pub struct DiskUse(Mutex<Reports>);
 
+#[derive(Default)]
 struct Reports {
     shards: Vec<Option<Usage>>,
     table_bounds: BTreeMap<TableId, u64>,
@@ -58,16 +60,11 @@ struct Reports {
 
 impl DiskUse {
     pub fn new(shards: u16) -> DiskUse {
-        DiskUse(Mutex::new(Reports {
-            shards: vec![None; usize::from(shards)],
-            table_bounds: BTreeMap::new(),
-            earlier_bounds: None,
-            receiving: None,
-        }))
+        DiskUse(Mutex::new(Reports { shards: vec![None; usize::from(shards)], ..Reports::default() }))
     }
 
     pub fn set_table_bounds(&self, bounds: BTreeMap<TableId, u64>) {
-        let mut reports = self.lock();
+        let mut reports = locked(&self.0);
         if reports.table_bounds != bounds {
             reports.earlier_bounds = Some((reports.bounds(), Instant::now() + LOWER_AFTER));
             reports.table_bounds = bounds;
@@ -77,13 +74,13 @@ impl DiskUse {
     /// Names the shard to which slots are copied from another one, or none. Until the next call its data does not count
     /// as growing, since the copies would make the node evict or refuse writes. They do count against the bound itself.
     pub fn set_receiving(&self, shard: Option<ShardId>) {
-        let mut reports = self.lock();
+        let mut reports = locked(&self.0);
         let at = shard.map(|shard| usize::from(shard.0));
         reports.receiving = at.and_then(|at| Some((at, reports.shards[at].as_ref()?.data.clone())));
     }
 
     pub fn node(&self) -> NodeUsage {
-        self.lock().sum()
+        locked(&self.0).sum()
     }
 
     /// Replaces the reports of some shards, and returns the node's sum. Does nothing and returns None if another thread
@@ -92,10 +89,6 @@ impl DiskUse {
         let mut reports = self.0.try_lock().ok()?;
         shards.for_each(|(shard, usage)| reports.shards[usize::from(shard.0)] = usage);
         Some(reports.sum())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Reports> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -141,7 +141,7 @@ impl Maintenance {
         let now_ms = context.clock.monotonic_ms();
         let backlog = Backlog {
             memtable_bytes: shard.data.memtable_bytes() as u64,
-            flush_bytes: shard.data.flush_bytes() as u64,
+            flush_bytes: shard.data.flush_bytes as u64,
             flush: shard.data.hot.is_frozen().then(|| self.sealing.ended()),
             level: self.level,
             disk_bytes: context.disk.scarce_bytes(),

@@ -10,6 +10,7 @@ use super::local::{LocalShard, LocalShards};
 use super::messages::{ClientId, Fetch, Fetched, Message, MultiShardId, Step, StepDone};
 use super::multi_shard_commits::{self, fail};
 use super::tasks::pending_reads::Brought;
+use crate::shard::files_in_memory::found;
 use crate::shard::hot::RowNameRef;
 use crate::shard::invariants::Uncached;
 use crate::shard::latch::{LatchHolder, LatchRequest, LatchTarget};
@@ -498,12 +499,4 @@ fn fetch_all(
         fetched.rows.push((table, name, row));
     }
     Ok(fetched)
-}
-
-fn found<T>(cached: Cached<T>) -> Option<T> {
-    match cached {
-        Cached::Found(value) => Some(value),
-        Cached::Absent => None,
-        Cached::Miss => unreachable!("a read of every tier has no miss"),
-    }
 }

@@ -49,9 +49,7 @@ impl PatternDeletes {
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()
     }
-}
 
-impl PatternDeletes {
     pub fn begin(&mut self, from: Requester, request: Arc<PatternDeleteRequest>, local: &LocalShards) {
         let delete = PatternDelete {
             from,

@@ -305,18 +305,13 @@ pub fn read_transactions(
     let mut found = LogTransactions { after, ..LogTransactions::default() };
     let mut note = |record: &Record<'_>| {
         match record.txn {
-            Some(Txn::Part { home: coordinator, home_lsn: commit_lsn, number }) => {
-                found.participant_records.push(LoggedParticipantRecord {
-                    lsn: record.lsn,
-                    coordinator: *coordinator,
-                    commit_lsn: *commit_lsn,
-                    number: *number,
-                });
+            Some(&Txn::Part { home: coordinator, home_lsn: commit_lsn, number }) => {
+                let logged = LoggedParticipantRecord { lsn: record.lsn, coordinator, commit_lsn, number };
+                found.participant_records.push(logged);
             }
             Some(Txn::Whole { participants }) => {
-                found
-                    .commit_records
-                    .push(LoggedCommitRecord { lsn: record.lsn, participants: participants.clone() });
+                let logged = LoggedCommitRecord { lsn: record.lsn, participants: participants.clone() };
+                found.commit_records.push(logged);
             }
             None => {}
         }

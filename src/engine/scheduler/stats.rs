@@ -68,6 +68,7 @@ impl LocalShard {
             running_flushes: u64::from(shard.data.hot.is_frozen()),
             ..files
         };
+        let kept_from = maintenance.sealing.keeps_log_from();
         ShardStats {
             shard: shard.id.0,
             log: shard.counters,
@@ -76,11 +77,8 @@ impl LocalShard {
             written_lsn: if shard.has_failed() { shard.log.durable() } else { shard.log.written() }.0,
             durable_lsn: shard.log.durable().0,
             persisted_lsn: maintenance.sealing.persisted().0,
-            purgeable_lsn: shard.log.purgeable(maintenance.sealing.keeps_log_from()).map_or(0, |lsn| lsn.0),
-            first_needed_lsn: shard
-                .log
-                .first_needed(maintenance.sealing.keeps_log_from())
-                .map_or(u64::MAX, |lsn| lsn.0),
+            purgeable_lsn: shard.log.purgeable(kept_from).map_or(0, |lsn| lsn.0),
+            first_needed_lsn: shard.log.first_needed(kept_from).map_or(u64::MAX, |lsn| lsn.0),
             paced_at: maintenance.paced_at(),
             gated: stalled_writes.len() as u64,
             full: shard.is_full(),

@@ -138,6 +138,7 @@ impl Owner {
         let at = self.local.at(shard);
         let LocalShard { shard, upkeep: maintenance, intake: ingest, .. } = &mut self.local[at];
         let context = &mut self.context;
+        let monotonic_ms = context.clock.monotonic_ms();
         match event {
             MaintenanceEvent::Synced(result) => maintenance.log.synced(shard, result, context)?,
             MaintenanceEvent::Reserved(done) => {
@@ -157,9 +158,8 @@ impl Owner {
                     maintenance.disk.note_flushed(shard, &flushed.sizes, context);
                     maintenance.disk.advance(shard, &maintenance.sealing, context);
                     maintenance.pace(shard, context);
-                    let id = shard.id;
                     if let Some(files) = flushed.not_taken {
-                        self.replication[at.0].not_taken(id, files);
+                        self.replication[at.0].not_taken(shard.id, files);
                     }
                     self.check_disk_bounds();
                     self.resume_writes(at);
@@ -167,8 +167,7 @@ impl Owner {
             }
             MaintenanceEvent::FilesMade(number, made) => {
                 if let Err(not_taken) = ingest.made(number, made) {
-                    let id = shard.id;
-                    self.replication[at.0].not_taken(id, not_taken);
+                    self.replication[at.0].not_taken(shard.id, not_taken);
                 }
             }
             MaintenanceEvent::Erased(generations, result) => {
@@ -185,19 +184,14 @@ impl Owner {
             }
             MaintenanceEvent::RangeCompacted { is_done } => {
                 let DiskSpace { compaction, sizes, .. } = &mut maintenance.disk;
-                compaction.stepped(is_done, sizes, context.clock.monotonic_ms());
+                compaction.stepped(is_done, sizes, monotonic_ms);
                 maintenance.disk.advance(shard, &maintenance.sealing, context);
             }
-            MaintenanceEvent::Surveyed(result) => maintenance.reclaim.surveyed(
-                shard,
-                result,
-                &mut maintenance.sealing,
-                context.clock.monotonic_ms(),
-            ),
-            MaintenanceEvent::Corrected(result) => maintenance.recount.corrected(shard, result, context),
-            MaintenanceEvent::PartCompacted => {
-                maintenance.reclaim.part_compacted(context.clock.monotonic_ms())
+            MaintenanceEvent::Surveyed(result) => {
+                maintenance.reclaim.surveyed(shard, result, &mut maintenance.sealing, monotonic_ms)
             }
+            MaintenanceEvent::Corrected(result) => maintenance.recount.corrected(shard, result, context),
+            MaintenanceEvent::PartCompacted => maintenance.reclaim.part_compacted(monotonic_ms),
             MaintenanceEvent::PrimaryRead(result) => self.large_read(at, result),
             MaintenanceEvent::BasesRead(result) => self.replication[at.0].bases.note_read(result)?,
             MaintenanceEvent::Due(result) => maintenance.expiry.found(shard, result, context),
@@ -427,13 +421,8 @@ impl Owner {
     fn read_missed(&mut self) {
         let Owner { context, local, tasks, steps, replication, .. } = self;
         for (txn_id, shard, wanted) in steps.missed.drain(..) {
-            tasks.reads.begin(
-                Waiter::Transaction(txn_id, shard),
-                wanted,
-                None,
-                &local.of(shard).shard.data,
-                context,
-            );
+            let data = &local.of(shard).shard.data;
+            tasks.reads.begin(Waiter::Transaction(txn_id, shard), wanted, None, data, context);
         }
         for (LocalShard { shard, upkeep: maintenance, .. }, replication) in local.iter_mut().zip(replication)
         {

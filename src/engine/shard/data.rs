@@ -72,7 +72,7 @@ pub struct Data {
     /// The number of deleted rows and runs of adjacent elements. A flush resets it once it exceeds the number of keys.
     deletions: u64,
     /// The size at which the memtable is flushed.
-    flush_bytes: usize,
+    pub(crate) flush_bytes: usize,
     /// The expiry times of the rows in the current memtable, and of those in the frozen one.
     due_soon: MemtableExpiry,
     frozen_due_soon: MemtableExpiry,
@@ -173,10 +173,6 @@ impl Data {
         }
     }
 
-    pub(crate) fn set_flush_bytes(&mut self, bytes: usize) {
-        self.flush_bytes = bytes;
-    }
-
     /// Whether the memtables have used up their memory. Writes then wait until a flush has finished.
     #[inline]
     pub fn is_behind(&self) -> bool {
@@ -186,10 +182,6 @@ impl Data {
     /// How full the current memtable is, from 0 to 1. At 1, writes wait for a flush.
     pub fn fill(&self) -> f64 {
         self.memtable_bytes() as f64 / self.memtable_max_bytes() as f64
-    }
-
-    pub(crate) fn flush_bytes(&self) -> usize {
-        self.flush_bytes
     }
 
     fn memtable_max_bytes(&self) -> usize {

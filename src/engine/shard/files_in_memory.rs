@@ -164,6 +164,15 @@ fn search<T>(
     Ok(found)
 }
 
+/// The value of a read that cannot have missed.
+pub(crate) fn found<T>(cached: Cached<T>) -> Option<T> {
+    match cached {
+        Cached::Found(value) => Some(value),
+        Cached::Absent => None,
+        Cached::Miss => unreachable!("a read of every tier has no miss"),
+    }
+}
+
 /// None if only the disk can tell. An error is reported by the command that needs the data.
 pub(super) fn known<T>(found: Result<Cached<T>, StoreError>) -> Option<Option<T>> {
     match found {

@@ -4,9 +4,10 @@
 //! Placeholder files reserve some space for flushes that free space, since deletions take effect on disk only once they
 //! are flushed. The reserve grows with the data. This module does not decide when to flush.
 
+use haypile_base::util::files::remove_if_there;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// The reserve is released in this many parts, so that it lasts for several flushes.
@@ -141,13 +142,10 @@ fn allocate(path: &Path, bytes: u64) -> bool {
 }
 
 fn remove(path: &Path) -> bool {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "a file that reserves disk space could not be removed");
-            false
-        }
-        _ => true,
-    }
+    let warn = |error: &io::Error| {
+        tracing::warn!(path = %path.display(), %error, "a file that reserves disk space could not be removed");
+    };
+    remove_if_there(path).inspect_err(warn).is_ok()
 }
 
 #[cfg(test)]

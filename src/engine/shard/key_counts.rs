@@ -4,6 +4,7 @@
 //! writes that follow it. Where only the disk can tell, the effect is guessed. `scheduler/maintenance/recount.rs` then checks
 //! a sample of these guesses, and counts a slot anew when it has had too many.
 
+use super::files_in_memory::found;
 use super::hot::KnownRow;
 use super::slot_table::{SlotState, SlotTable};
 use haypile_base::slot::{Slot, TableId};
@@ -236,13 +237,10 @@ impl Check {
     pub fn run(self) -> Result<Vec<Correction>, StoreError> {
         let mut errors = FxHashMap::<TableId, MeanError>::default();
         for (table, (generation, name, guessed)) in &self.unchecked.sample {
-            let found = match self.files.with_snapshot(|view| view.row(*generation, name))? {
-                Cached::Found(row) => Counts::of_row(&row),
-                Cached::Absent => Counts::default(),
-                Cached::Miss => unreachable!("a read of every tier has no miss"),
-            };
+            let row = found(self.files.with_snapshot(|view| view.row(*generation, name))?);
+            let stored = row.as_ref().map(Counts::of_row).unwrap_or_default();
             let error = errors.entry(*table).or_default();
-            (error.sum, error.samples) = (error.sum.plus(guessed.minus(found)), error.samples + 1);
+            (error.sum, error.samples) = (error.sum.plus(guessed.minus(stored)), error.samples + 1);
         }
         let correction = |(generation, (table, slot, writes))| {
             Some(Correction {

@@ -163,15 +163,12 @@ impl Data {
         }
         if let Change::Element { version, sub, .. } = &effect.change {
             let at = ElementParts { incarnation: generation, name, version: *version, sub };
-            return self.hot.element(at).map_or_else(
-                || {
-                    let key = at.key();
-                    let cached =
-                        self.hot.elements.element(&key).or_else(|| known(self.store.element_cached(&key)));
-                    cached.ok_or(Place::Element(key))
-                },
-                Ok,
-            );
+            if let Some(written) = self.hot.element(at) {
+                return Ok(written);
+            }
+            let key = at.key();
+            let cached = self.hot.elements.element(&key).or_else(|| known(self.store.element_cached(&key)));
+            return cached.ok_or(Place::Element(key));
         }
         match self.hot.peek(RowNameRef { incarnation: generation, name }) {
             KnownRow::Row(row) => Ok(patch::base_of(row)),

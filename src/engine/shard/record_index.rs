@@ -3,9 +3,10 @@
 //! A new primary must know the records of its slots before it serves them. To search for them takes a seek for each slot,
 //! and clients would wait seconds for a disk that compactions keep busy. So a node searches once, when it starts.
 
+use super::files_in_memory::found;
 use bytes::Bytes;
 use haypile_base::{invariant, knobs};
-use haypile_storage::store::{Cached, Generation, Reader, Row, StoreError, View};
+use haypile_storage::store::{Generation, Reader, Row, StoreError, View};
 use rustc_hash::FxHashSet;
 use std::collections::BTreeSet;
 use std::thread;
@@ -86,11 +87,7 @@ impl RecordIndex {
         }
         let mut rows = Vec::new();
         for name in self.names(generation) {
-            match view.row(generation, name)? {
-                Cached::Found(row) => rows.push((name.clone(), row)),
-                Cached::Absent => {}
-                Cached::Miss => unreachable!("a read of every tier has no miss"),
-            }
+            rows.extend(found(view.row(generation, name)?).map(|row| (name.clone(), row)));
         }
         if knobs::are_on()
             && let Ok(searched) = view.transaction_records(generation)

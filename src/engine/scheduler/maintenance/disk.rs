@@ -57,18 +57,15 @@ impl DiskSpace {
         let space = self.sizes.space()?;
         let data = self.sizes.iter().map(|(of, size)| {
             let evictable_bytes = if self.eviction.may_find(of, &bound.settings) { size.bytes() } else { 0 };
-            let guessed_bytes = size.guessed_bytes();
-            (
-                of,
-                DataUse {
-                    file_bytes: size.file_bytes(),
-                    bytes: size.bytes(),
-                    evictable_bytes,
-                    guessed_bytes,
-                    unflushed_bytes: of.map_or(0, |table| shard.data.bounded_tables.bytes(table)),
-                    ever_flushed_bytes: size.ever_flushed_bytes(),
-                },
-            )
+            let data = DataUse {
+                file_bytes: size.file_bytes(),
+                bytes: size.bytes(),
+                evictable_bytes,
+                guessed_bytes: size.guessed_bytes(),
+                unflushed_bytes: of.map_or(0, |table| shard.data.bounded_tables.bytes(table)),
+                ever_flushed_bytes: size.ever_flushed_bytes(),
+            };
+            (of, data)
         });
         let (hot, log) = (&shard.data.hot, &shard.log);
         let disk_bytes =

@@ -259,7 +259,7 @@ impl Flusher {
     /// Flushes the memtable at this size, if that is less than its memory allows.
     pub(crate) fn limit_threshold(&mut self, shard: &mut Shard, bytes: Option<u64>) {
         self.threshold_bytes = self.threshold_max_bytes.min(bytes.unwrap_or(u64::MAX));
-        shard.data.set_flush_bytes(self.threshold_bytes as usize);
+        shard.data.flush_bytes = self.threshold_bytes as usize;
     }
 
     /// Has the pool check the space for flushes, and restore their reserve, even if no flush is due.

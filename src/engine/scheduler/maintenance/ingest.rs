@@ -14,7 +14,8 @@ pub struct Ingest {
     /// Entries that are in no file yet.
     buffered: Vec<Buffered>,
     buffered_bytes: usize,
-    making: Vec<Making>,
+    /// By the number of its job: the bytes of the entries of which the pool makes files now.
+    making: BTreeMap<u64, usize>,
     /// Files that wait for a flush.
     ready: Vec<CopiedFiles>,
     ready_bytes: usize,
@@ -32,12 +33,6 @@ struct Buffered {
     bytes: usize,
     /// An adoption waits for its files.
     is_awaited: bool,
-}
-
-/// Entries of which the pool makes files now.
-struct Making {
-    number: u64,
-    bytes: usize,
 }
 
 /// While the disk takes the files of one job, the next one can be made.
@@ -68,9 +63,7 @@ impl Ingest {
 
     /// Whether a flush that begins now would ingest the files of all jobs up to this one.
     pub fn has_made(&self, number: u64) -> bool {
-        number <= self.numbers
-            && self.due.is_empty()
-            && self.making.iter().all(|making| making.number > number)
+        number <= self.numbers && self.due.is_empty() && self.making.keys().all(|making| *making > number)
     }
 
     /// Begins a job that writes files, if enough is buffered or an adoption waits. Returns the number of the job and
@@ -89,7 +82,7 @@ impl Ingest {
         let bytes = taken.iter().map(|buffered| buffered.bytes).sum();
         self.buffered_bytes -= bytes;
         self.numbers += 1;
-        self.making.push(Making { number: self.numbers, bytes });
+        self.making.insert(self.numbers, bytes);
         Some((self.numbers, taken.into_iter().map(|buffered| buffered.piece).collect()))
     }
 
@@ -106,8 +99,7 @@ impl Ingest {
 
     /// The pool has done the job with this number, or has failed.
     pub fn made(&mut self, number: u64, made: Result<CopiedFiles, NotIngested>) -> Result<(), NotIngested> {
-        let at = self.making.iter().position(|making| making.number == number).expect("it was begun");
-        let bytes = self.making.swap_remove(at).bytes;
+        let bytes = self.making.remove(&number).expect("it was begun");
         let mut files = made?;
         self.due.extend(std::mem::take(&mut files.due));
         self.ready.push(files);
@@ -138,7 +130,7 @@ impl Ingest {
 
     /// Bytes of all entries that RocksDB does not have yet.
     pub fn bytes(&self) -> usize {
-        let making: usize = self.making.iter().map(|making| making.bytes).sum();
+        let making: usize = self.making.values().sum();
         self.buffered_bytes + making + self.ready_bytes + self.flushing_bytes
     }
 

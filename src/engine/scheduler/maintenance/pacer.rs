@@ -50,7 +50,7 @@ impl Sizes {
 
 /// What small writes may add to a shard that has stopped all others.
 pub(crate) fn reserve_bytes(shard: &Shard) -> u64 {
-    (shard.data.flush_bytes() as u64 / 8).clamp(RESERVE_MIN_BYTES, RESERVE_MAX_BYTES)
+    (shard.data.flush_bytes as u64 / 8).clamp(RESERVE_MIN_BYTES, RESERVE_MAX_BYTES)
 }
 
 #[derive(Default)]
