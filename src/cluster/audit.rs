@@ -4,7 +4,7 @@
 //! their way.
 
 use crate::change::Event;
-use crate::entries::{from_json, to_json};
+use crate::entries::{to_json, value_of};
 use crate::registry::{Found, NEW, Registry};
 use haypile_base::audit::{Record, Records};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const AUDIT: &str = "audit";
 const TRIES: usize = 3;
 
 fn read(found: &BTreeMap<String, Found>) -> Result<Records, String> {
-    found.get(AUDIT).map_or(Ok(Records::default()), |there| from_json("the events of clients", &there.value))
+    Ok(value_of(found, AUDIT, "the events of clients")?.unwrap_or_default())
 }
 
 pub(crate) fn events(found: &BTreeMap<String, Found>) -> Result<Vec<Event>, String> {

@@ -2,7 +2,7 @@
 //! writing them, and how far they are.
 
 use crate::cli::wait_for;
-use crate::entries::{Table, from_json, time_shown, to_json};
+use crate::entries::{Table, time_shown, to_json, value_of};
 use crate::map::Map;
 use crate::registry::{AnyRegistry, Found, NEW};
 use crate::topology::Topology;
@@ -163,7 +163,7 @@ pub struct Status {
 
 impl Status {
     fn among(found: &BTreeMap<String, Found>, job: Job) -> Result<Option<Status>, String> {
-        found.get(&job.key()).map(|there| from_json("the status of backups", &there.value)).transpose()
+        value_of(found, &job.key(), "the status of backups")
     }
 
     pub fn read(registry: &AnyRegistry, job: Job) -> Result<Status, String> {

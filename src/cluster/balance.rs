@@ -4,7 +4,7 @@
 //! stopped. Primaries are spread whenever they are uneven, because that copies nothing. Copies are spread
 //! once for each node that joins, so that data which grows and shrinks does not travel back and forth.
 
-use crate::entries::{NEW_DEFAULTS, from_json, time_shown};
+use crate::entries::{NEW_DEFAULTS, from_json, time_shown, value_of};
 use crate::inventory::Inventory;
 use crate::map::{Map, UnknownFields};
 use crate::placement::NodeState;
@@ -126,8 +126,7 @@ pub struct Balancer {
 
 impl Balancer {
     pub fn read(found: &BTreeMap<String, Found>, known: &Inventory) -> Result<Balancer, String> {
-        let there = found.get(BALANCE);
-        let history = there.map(|there| from_json("the state of rebalancing", &there.value)).transpose()?;
+        let history = value_of(found, BALANCE, "the state of rebalancing")?;
         let mut announced = BTreeMap::new();
         // A node that was rolled back has left its last announcement behind, and cannot withdraw it.
         for (id, _) in known.entries.iter().filter(|(_, entry)| !entry.is_earlier_version()) {
@@ -137,7 +136,7 @@ impl Balancer {
         }
         Ok(Balancer {
             history: history.unwrap_or_default(),
-            revision: there.map_or(NEW, |there| there.revision),
+            revision: found.get(BALANCE).map_or(NEW, |there| there.revision),
             announced,
             is_on_by_default: found.contains_key(NEW_DEFAULTS),
         })

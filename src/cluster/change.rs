@@ -3,7 +3,7 @@
 //! Each write is a compare-and-swap against the map that the new one was derived from, and uses an epoch that
 //! is given out only once. The same transaction appends an event that tells operators what has changed.
 
-use crate::entries::{EPOCH, EVENTS, MAP, TABLE, Table, from_json, to_json};
+use crate::entries::{EPOCH, EVENTS, MAP, TABLE, Table, from_json, to_json, value_of};
 use crate::invariants::check_next_map;
 use crate::map::{ChangedGroups, Map, ReplicaGroup};
 use crate::registry::{Found, NEW, Registry};
@@ -44,7 +44,7 @@ impl Event {
 
 /// The latest events, oldest first. `found` is the whole content of the registry.
 pub fn events(found: &BTreeMap<String, Found>) -> Result<Vec<Event>, String> {
-    found.get(EVENTS).map_or(Ok(Vec::new()), |there| from_json("the events", &there.value))
+    Ok(value_of(found, EVENTS, "the events")?.unwrap_or_default())
 }
 
 /// The events in the registry, and their revision there.

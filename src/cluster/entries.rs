@@ -139,15 +139,13 @@ pub(crate) fn refuse_earlier(
 
 /// The nodes that no other node hears, by id, with the time since when in milliseconds since 1970.
 pub fn silent(found: &BTreeMap<String, Found>) -> Result<BTreeMap<String, u64>, String> {
-    let there = found.get(SILENT).map(|there| from_json("the silent nodes", &there.value));
-    let since: BTreeMap<String, u64> = there.transpose()?.unwrap_or_default();
+    let since: BTreeMap<String, u64> = value_of(found, SILENT, "the silent nodes")?.unwrap_or_default();
     Ok(since.into_iter().map(|(id, since_ms)| (id, since_ms.min(TIME_MAX_MS))).collect())
 }
 
 /// The map. Fails if the cluster has none yet.
 pub(crate) fn map_of(found: &BTreeMap<String, Found>) -> Result<Map, String> {
-    let map = found.get(MAP).ok_or("there is no such cluster, or it has not begun yet")?;
-    from_json("the map", &map.value)
+    value_of(found, MAP, "the map")?.ok_or_else(|| "there is no such cluster, or it has not begun yet".into())
 }
 
 /// The settings of the first table. The first node writes them, and all others must match. Once a map has other
@@ -168,6 +166,10 @@ impl Table {
             copies: config.cluster_copies,
             consistency: config.cluster_consistency.word().into(),
         }
+    }
+
+    pub(crate) fn read(found: &BTreeMap<String, Found>) -> Result<Table, String> {
+        value_of(found, TABLE, "the table")?.ok_or_else(|| "there is no such cluster".into())
     }
 
     /// With the copies and the consistency that an operator has set, if any.
@@ -206,6 +208,15 @@ pub fn time_shown(ms: u64) -> String {
 /// `what` names the value in the error message.
 pub fn from_json<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, String> {
     serde_json::from_slice(text).map_err(|error| format!("{what}: {error}"))
+}
+
+/// The value of a key, if the registry has it. `what` names the value in the error message.
+pub(crate) fn value_of<T: DeserializeOwned>(
+    found: &BTreeMap<String, Found>,
+    key: &str,
+    what: &str,
+) -> Result<Option<T>, String> {
+    found.get(key).map(|there| from_json(what, &there.value)).transpose()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What the registry says about the nodes of a cluster: the input of the planner.
 
-use crate::entries::{Entry, PLACEMENT_REQUESTS, SPACES, TABLE, Table, entries, from_json, silent};
+use crate::entries::{Entry, PLACEMENT_REQUESTS, SPACES, Table, entries, from_json, silent, value_of};
 use crate::placement::{Node, NodeState};
 use crate::registry::{Found, NEW};
 use crate::requests::PlacementRequests;
@@ -22,12 +22,10 @@ pub struct Inventory {
 
 impl Inventory {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<Inventory, String> {
-        let table = found.get(TABLE).ok_or("there is no such cluster")?;
-        let Table { copies, .. } = from_json("the table", &table.value)?;
-        let requests = found.get(PLACEMENT_REQUESTS);
-        let revision = requests.map_or(NEW, |there| there.revision);
+        let copies = Table::read(found)?.copies;
+        let revision = found.get(PLACEMENT_REQUESTS).map_or(NEW, |there| there.revision);
         let requests: PlacementRequests =
-            requests.map(|there| from_json("what is wanted", &there.value)).transpose()?.unwrap_or_default();
+            value_of(found, PLACEMENT_REQUESTS, "what is wanted")?.unwrap_or_default();
         let silent = silent(found)?;
         let entries: BTreeMap<String, Entry> = entries(found)?.into_iter().collect();
         let mut spaces = BTreeMap::new();
@@ -97,6 +95,7 @@ pub fn missing(known: &BTreeMap<String, Entry>, is_there: impl Fn(&str) -> bool)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entries::TABLE;
 
     #[test]
     fn a_silent_node_is_missed_unless_another_one_has_its_address() {

@@ -5,7 +5,7 @@
 
 use crate::audit;
 use crate::change::{self, Event};
-use crate::entries::from_json;
+use crate::entries::value_of;
 use crate::registry::Found;
 use haypile_base::limits;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,7 @@ pub struct PresenceLog(Vec<NodeEvent>);
 
 impl PresenceLog {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<PresenceLog, String> {
-        let log = found.get(PRESENCE).map(|there| from_json("the events of nodes", &there.value));
-        Ok(log.transpose()?.unwrap_or_default())
+        Ok(value_of(found, PRESENCE, "the events of nodes")?.unwrap_or_default())
     }
 
     /// Whether the last event of this node says that it fell silent.

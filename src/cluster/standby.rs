@@ -5,7 +5,7 @@
 
 pub mod store;
 
-use crate::entries::{from_json, time_shown};
+use crate::entries::{from_json, time_shown, value_of};
 use crate::map::Map;
 pub use crate::map::{Data, Standby};
 use crate::registry::Found;
@@ -53,8 +53,7 @@ pub enum Stage {
 
 impl Progress {
     fn among(found: &BTreeMap<String, Found>, standby: &Standby) -> Result<Progress, String> {
-        let there = found.get(PROGRESS).map(|there| from_json("the standby's progress", &there.value));
-        let there: Progress = there.transpose()?.unwrap_or_default();
+        let there: Progress = value_of(found, PROGRESS, "the standby's progress")?.unwrap_or_default();
         let first = Progress { since_ms: standby.since_ms, term: there.term, ..Progress::default() };
         Ok(if there.since_ms == standby.since_ms { there } else { first })
     }

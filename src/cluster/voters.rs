@@ -1,7 +1,7 @@
 //! Chooses the nodes that vote in the built-in registry: three or five that are up, spread over racks and
 //! machines. Pure.
 
-use crate::entries::{Entry, MAP, NODES, from_json, to_json};
+use crate::entries::{Entry, MAP, NODES, from_json, to_json, value_of};
 use crate::inventory::Inventory;
 use crate::map::Map;
 use crate::placement::NodeState;
@@ -89,7 +89,7 @@ pub(crate) fn lossy(found: &All) -> Result<BTreeSet<&str>, String> {
 
 /// None in etcd or a file, and while a node of an earlier version leads the registry.
 pub(crate) fn read(found: &All) -> Result<Option<Voters>, String> {
-    found.get(VOTERS).map(|there| from_json("the registry's voters", &there.value)).transpose()
+    value_of(found, VOTERS, "the registry's voters")
 }
 
 /// The ids of the nodes, by their ids in the Raft group. Nodes of an earlier version are found by address.

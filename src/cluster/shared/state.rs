@@ -4,7 +4,7 @@
 //! Each value begins with a tag, and the head says which tag the value at each key must have. So a node sees
 //! from the head alone which values it lacks, and never takes a value of another version for the right one.
 
-use crate::entries::from_json;
+use crate::entries::value_of;
 use crate::map::UnknownFields;
 use crate::registry::{BULK, Found};
 use base64::Engine;
@@ -104,9 +104,9 @@ pub(super) fn read_sent_head<'d, D: Deserializer<'d>>(from: D) -> Result<Head, D
 
 impl Head {
     pub fn read(found: &BTreeMap<String, Found>) -> Result<Head, String> {
-        let head = found.get(HEAD).map(|there| from_json::<Head>("the shared state", &there.value));
+        let head = value_of::<Head>(found, HEAD, "the shared state")?;
         // Whatever a node has taken from another, and has counted on from, must stay readable.
-        head.transpose()?.unwrap_or_default().checked(2 * COUNTERS_END)
+        head.unwrap_or_default().checked(2 * COUNTERS_END)
     }
 
     /// Refuses numbers that no series of changes leads to.
@@ -295,7 +295,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entries::to_json;
+    use crate::entries::{from_json, to_json};
     use crate::shared::messages::Request;
 
     #[test]

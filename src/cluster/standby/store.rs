@@ -4,7 +4,7 @@ use super::{PROGRESS, Progress, Report, STANDBYS, Standby};
 use crate::backups::{Lock, SavedTable};
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, operator, wait_for};
-use crate::entries::{CLUSTER, Entry, MAP, TABLE, Table, entries, from_json, map_of, silent, to_json};
+use crate::entries::{CLUSTER, Entry, MAP, Table, entries, map_of, silent, to_json, value_of};
 use crate::first_use::describe_blocked;
 use crate::inventory::Inventory;
 use crate::map::{AddedTable, FIRST, Map, UnknownFields, nodes_for};
@@ -71,11 +71,12 @@ impl Store {
 
     pub fn known(&self) -> Result<Known, String> {
         let found = self.read()?;
-        let (map, value) = (map_of(&found)?, |key| found.get(key).ok_or("there is no such cluster"));
+        let map = map_of(&found)?;
         let own = super::lags(&found, &map, now_ms())?.into_iter().find(|lag| lag.is_own);
+        let id = found.get(CLUSTER).ok_or("there is no such cluster")?;
         Ok(Known {
-            id: String::from_utf8_lossy(&value(CLUSTER)?.value).into_owned(),
-            slot_hash: from_json::<Table>("the table", &value(TABLE)?.value)?.slot_hash,
+            id: String::from_utf8_lossy(&id.value).into_owned(),
+            slot_hash: Table::read(&found)?.slot_hash,
             addresses: entries(&found)?.into_iter().map(|(id, entry)| (id, entry.address)).collect(),
             progress: map.standby().map(|standby| Progress::among(&found, standby)).transpose()?,
             state: own.map(|lag| lag.text).unwrap_or_default(),
@@ -88,7 +89,7 @@ impl Store {
     }
 
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, String> {
-        self.get_all(&[key])?.get(key).map(|there| from_json(key, &there.value)).transpose()
+        value_of(&self.get_all(&[key])?, key, key)
     }
 
     pub fn put(&self, key: &str, value: &impl Serialize) -> Result<(), String> {

@@ -6,7 +6,7 @@
 use crate::change::{Event, next_epoch, write};
 use crate::cli::{ClusterArgs, is_confirmed, operator, server_of, wait_for};
 use crate::election::{Newest, Vote, accept_loss, begin_with_data, stuck};
-use crate::entries::{EPOCH, Entry, MAP, NODE_WITH_DATA, TABLE, Table, entries, from_json, to_json};
+use crate::entries::{EPOCH, Entry, MAP, NODE_WITH_DATA, Table, entries, from_json, to_json};
 use crate::inventory::missing;
 use crate::layout;
 use crate::map::{AddedTable, Map, NodeLocation, ReplicaGroup, UnknownFields, nodes_for};
@@ -116,8 +116,7 @@ fn begin(
     nodes: &BTreeMap<String, Entry>,
     votes: &BTreeMap<String, Vote>,
 ) -> Result<ExitCode, String> {
-    let table = found.get(TABLE).ok_or("there is no such cluster")?;
-    let Table { slots, copies, consistency, .. } = from_json("the table", &table.value)?;
+    let Table { slots, copies, consistency, .. } = Table::read(found)?;
     if let Some(silent) = missing(nodes, |id| votes.contains_key(id)) {
         return Err(format!("{silent} does not answer, and may have the newest copy of slots"));
     }

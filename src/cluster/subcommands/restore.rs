@@ -7,7 +7,7 @@
 use super::table::{Tables, set_layout};
 use crate::backups::{SavedTable, Settings};
 use crate::cli::ClusterArgs;
-use crate::entries::{Entry, TABLE, Table, all_take_settings, entries, from_json};
+use crate::entries::{Entry, Table, all_take_settings, entries};
 use crate::first_use::describe_blocked;
 use crate::inventory::Inventory;
 use crate::map::{AddedTable, ChangedGroups, FIRST, Map, ReplicaGroup, Restore, UnknownFields, nodes_for};
@@ -61,8 +61,7 @@ impl Target {
     pub fn check(&self, plan: &Plan, settings: &Settings) -> Result<(), String> {
         let (found, nodes) = (&self.0.found, self.nodes()?);
         all_take_settings(found, "restores")?;
-        let first: Table =
-            from_json("the table", &found.get(TABLE).ok_or("there is no such cluster")?.value)?;
+        let first = Table::read(found)?;
         if first.slot_hash != settings.slot_hash {
             let (saved, here) = (&settings.slot_hash, first.slot_hash);
             return Err(format!(

@@ -2,7 +2,7 @@
 
 use super::table::{Tables, UNKNOWN_WAIT};
 use crate::cli::{ClusterArgs, is_confirmed};
-use crate::entries::{Entry, TABLE, Table, entries, from_json};
+use crate::entries::{Entry, Table, entries};
 use crate::topology::Topology;
 use haypile_base::slot::SlotHash;
 use std::process::ExitCode;
@@ -28,8 +28,7 @@ their data under other names: JuiceFS begins all its keys with {0} while the top
 pub fn run(Options { topology, yes, of }: Options) -> Result<ExitCode, String> {
     let (tables, word) = (Tables::read(&of)?, topology.word());
     if topology == Topology::Hidden {
-        let table = tables.found.get(TABLE).ok_or("there is no such cluster")?;
-        if from_json::<Table>("the table", &table.value)?.hash() == SlotHash::Crc16 {
+        if Table::read(&tables.found)?.hash() == SlotHash::Crc16 {
             return Err(
                 "a cluster with slot_hash crc16 is for cluster clients, which need its topology".into()
             );

@@ -6,7 +6,7 @@ use crate::backups;
 use crate::balance::Balancer;
 use crate::cli::{ClusterArgs, server_of, wait_for};
 use crate::damage::{DamagedCopies, FINDINGS, Findings};
-use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown, to_json};
+use crate::entries::{MAP, REPORTS, TABLE, Table, entries, from_json, silent, time_shown, to_json, value_of};
 use crate::first_use::blocked_numbers;
 use crate::health::Health;
 use crate::inventory::Inventory;
@@ -41,7 +41,7 @@ pub fn run(of: &ClusterArgs) -> Result<ExitCode, String> {
     let (text, all_served) = loop {
         let found = wait_for(registry.read())?.map_err(|error| error.to_string())?;
         let answers = ask_nodes(&found, of, &registry)?;
-        let map = found.get(MAP).map(|found| from_json::<Map>("the map", &found.value)).transpose()?;
+        let map = value_of::<Map>(&found, MAP, "the map")?;
         if map.as_ref().is_none_or(|map| unwritable(map, &answers.health).is_empty())
             || Instant::now() >= until
         {
@@ -124,16 +124,14 @@ fn status(
     Answers { nodes, locked_out, health }: Answers,
 ) -> Result<(String, bool), String> {
     let (silent, entries) = (silent(found)?, entries(found)?);
-    let table = found.get(TABLE).map(|found| from_json::<Table>("the table", &found.value)).transpose()?;
+    let table = value_of::<Table>(found, TABLE, "the table")?;
     let (mut reports, mut findings) = (Vec::new(), BTreeMap::new());
     // The reports of nodes that do not answer may be out of date.
     for (id, _) in nodes.iter().filter(|(_, (_, answers))| *answers) {
-        let there =
-            found.get(&format!("{FINDINGS}{id}")).map(|there| from_json("a node's damage", &there.value));
-        findings.insert(&**id, there.transpose()?.unwrap_or_default());
-        if let Some(report) = found.get(&format!("{REPORTS}{id}")) {
-            reports.extend(from_json::<Vec<String>>("a report", &report.value)?);
-        }
+        let of_node = value_of::<Findings>(found, &format!("{FINDINGS}{id}"), "a node's damage")?;
+        findings.insert(&**id, of_node.unwrap_or_default());
+        let report = value_of::<Vec<String>>(found, &format!("{REPORTS}{id}"), "a report")?;
+        reports.extend(report.unwrap_or_default());
     }
     let mut said = BTreeSet::new();
     reports.retain(|line| said.insert(line.clone()));
