@@ -162,13 +162,13 @@ impl Balancer {
             };
             return self.history.pinned.iter().map(line).collect();
         }
-        let against = self.set_to(false);
+        let against: Vec<String> = self.set_to(false).into_iter().map(|id| known.address(id)).collect();
         let why = match against.len() {
             0 => {
                 "an earlier version created this cluster, and no node has cluster_rebalance set to yes".into()
             }
             count if count == self.announced.len() => "cluster_rebalance is no".into(),
-            _ => format!("cluster_rebalance is no at {}", addresses(known, against)),
+            _ => format!("cluster_rebalance is no at {}", against.join(", ")),
         };
         vec![format!("automatic rebalancing is off: {why}")]
     }
@@ -363,10 +363,6 @@ impl Scope {
             Scope::Copies => "copies and primaries",
         }
     }
-}
-
-fn addresses(known: &Inventory, nodes: Vec<&String>) -> String {
-    nodes.into_iter().map(|id| known.address(id)).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

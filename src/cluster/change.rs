@@ -3,9 +3,10 @@
 //! Each write is a compare-and-swap against the map that the new one was derived from, and uses an epoch that
 //! is given out only once. The same transaction appends an event that tells operators what has changed.
 
+use crate::clients::shortened;
 use crate::entries::{EPOCH, EVENTS, MAP, TABLE, Table, from_json, to_json, value_of};
-use crate::invariants::check_next_map;
-use crate::map::{ChangedGroups, Map, ReplicaGroup};
+use crate::invariants::{check_next_map, groups_by_slot};
+use crate::map::{ChangedGroups, Map};
 use crate::registry::{Found, NEW, Registry};
 use haypile_base::clock::now_ms;
 use haypile_base::slot::set::{self, TableSlots};
@@ -33,12 +34,8 @@ pub struct Event {
 impl Event {
     /// An event that happens now.
     pub fn new(by: impl Into<String>, what: impl Into<String>) -> Event {
-        let mut what = what.into();
-        if let Some((end, _)) = what.char_indices().nth(EVENT_LENGTH_MAX) {
-            what.truncate(end);
-            what.push('…');
-        }
-        Event { at_ms: now_ms(), by: by.into(), what }
+        let what: String = what.into();
+        Event { at_ms: now_ms(), by: by.into(), what: shortened(&what, EVENT_LENGTH_MAX) }
     }
 }
 
@@ -154,10 +151,7 @@ pub async fn write(
 pub fn describe(map: &Map, changed: &ChangedGroups, address: impl Fn(&str) -> String) -> String {
     let mut lines: BTreeMap<String, TableSlots> = BTreeMap::new();
     let names = |nodes: &[String]| nodes.iter().map(|node| address(node)).collect::<Vec<_>>().join(" ");
-    let groups: BTreeMap<_, &ReplicaGroup> = map
-        .groups()
-        .flat_map(|(group, slots)| slots.iter().map(move |slot| ((group.table, *slot), group)))
-        .collect();
+    let groups = groups_by_slot(map);
     for (slot, next) in changed {
         let Some(before) = groups.get(slot) else { continue };
         let mut line = String::new();

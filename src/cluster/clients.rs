@@ -41,7 +41,7 @@ fn parse(line: &str) -> Client {
     let field = |name: &str| {
         line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
     };
-    let text = |name: &str| shortened(field(name));
+    let text = |name: &str| shortened(field(name), limits::CONSOLE_NAME_MAX_CHARS);
     let number = |name: &str| field(name).parse::<u64>().unwrap_or_default();
     Client {
         id: number("id"),
@@ -58,8 +58,8 @@ fn parse(line: &str) -> Client {
     }
 }
 
-fn shortened(text: &str) -> String {
-    match text.char_indices().nth(limits::CONSOLE_NAME_MAX_CHARS) {
+pub(crate) fn shortened(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }

@@ -103,13 +103,7 @@ pub fn choose(
             let has = |voter: &&String| newest[*voter].get(&(table, *slot)).copied().unwrap_or_default();
             let most = voters.iter().map(has).max().expect("there are members");
             let best: Vec<&String> = voters.iter().copied().filter(|voter| has(voter) == most).collect();
-            let primary = one_of(
-                &best,
-                |node| is_damaged(votes, node, (table, *slot)),
-                favourites.get(&table),
-                (at, open.len()),
-            )
-            .clone();
+            let primary = one_of(&best, votes, (table, *slot), &favourites, (at, open.len()));
             let start = votes[&primary].start.clone();
             let next = ReplicaGroup { primary, start, epoch, since_ms: now_ms, ..group.clone() };
             chosen.insert((table, *slot), next);
@@ -148,20 +142,19 @@ fn is_damaged(votes: &BTreeMap<String, Vote>, node: &str, (table, slot): (TableI
 
 /// Picks the primary of the slot with the index `at` among `count`, from nodes that are equally up to date.
 /// Those with good copies get equal shares of the slots, unless the table has `favourites`.
-fn one_of<'n>(
-    best: &[&'n String],
-    is_damaged: impl Fn(&str) -> bool,
-    favourites: Option<&Vec<&String>>,
+fn one_of(
+    best: &[&String],
+    votes: &BTreeMap<String, Vote>,
+    name: (TableId, Slot),
+    favourites: &BTreeMap<TableId, Vec<&String>>,
     (at, count): (usize, usize),
-) -> &'n String {
+) -> String {
+    let favourites = favourites.get(&name.0);
     let rank = |node: &&String| favourites.and_then(|all| all.iter().position(|one| one == node));
-    let good: Vec<&String> = best.iter().copied().filter(|node| !is_damaged(node)).collect();
+    let good: Vec<&String> = best.iter().copied().filter(|node| !is_damaged(votes, node, name)).collect();
     let sharing = if good.is_empty() { best } else { &good };
-    best.iter()
-        .copied()
-        .min_by_key(rank)
-        .filter(|_| favourites.is_some())
-        .unwrap_or(sharing[at * sharing.len() / count])
+    let favourite = best.iter().copied().min_by_key(rank).filter(|_| favourites.is_some());
+    favourite.unwrap_or(sharing[at * sharing.len() / count]).clone()
 }
 
 /// For each table with the layout `single` that has `open` slots: all voters, the best primary first. That is
@@ -257,13 +250,7 @@ pub fn accept_loss(
             };
             let Some(most) = candidates.iter().map(|node| has(node)).max() else { continue };
             let best: Vec<&String> = candidates.iter().copied().filter(|node| has(node) == most).collect();
-            let primary = one_of(
-                &best,
-                |node| is_damaged(votes, node, name),
-                favourites.get(&group.table),
-                (at, slots.len()),
-            )
-            .clone();
+            let primary = one_of(&best, votes, name, &favourites, (at, slots.len()));
             // The other copies keep their data until the new primary makes them members again.
             chosen.insert(
                 name,

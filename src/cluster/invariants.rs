@@ -5,7 +5,7 @@ use haypile_base::invariant;
 use haypile_base::slot::{Slot, TableId, set};
 use std::collections::BTreeMap;
 
-/// For checks of many slots, because `Map::group` looks through the groups of all tables.
+/// For looking up many slots, because `Map::group` looks through the groups of all tables.
 pub(crate) fn groups_by_slot(map: &Map) -> BTreeMap<(TableId, Slot), &ReplicaGroup> {
     map.groups()
         .flat_map(|(group, slots)| slots.iter().map(move |slot| ((group.table, *slot), group)))

@@ -59,13 +59,12 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     let votes = ask_all(&nodes, options)?;
     let Some(map) = found.get(MAP) else { return begin(options, &*registry, &found, &nodes, &votes) };
     let map: Map = from_json("the map", &map.value)?;
-    let mut all: Vec<(&ReplicaGroup, &SlotSet)> = stuck(&map, &votes).collect();
-    all.sort_by_key(|(group, slots)| (group.table, slots.first()));
+    let all: Vec<_> = stuck(&map, &votes).collect();
     if all.is_empty() {
         println!("most copies of every slot answer: there is nothing to decide");
         return Ok(ExitCode::SUCCESS);
     }
-    print!("Most copies of these slots do not answer:\n{}", shown(&all, &nodes, &votes));
+    print!("Most copies of these slots do not answer:\n{}", shown(all, &nodes, &votes));
     if !options.accept_loss {
         println!("{NEEDS_ACCEPT_LOSS}");
         return Ok(ExitCode::FAILURE);
@@ -155,9 +154,10 @@ fn begin(
         first = first.with_table_of(first.epoch(), added, (count, layout), locations.clone(), now_ms());
     }
     let map = begin_with_data(&first, votes, now_ms());
-    let mut all: Vec<(&ReplicaGroup, &SlotSet)> = map.groups().collect();
-    all.sort_by_key(|(group, slots)| (group.table, slots.first()));
-    print!("The cluster has not begun, and its nodes bring data:\n{}", shown(&all, nodes, votes));
+    print!(
+        "The cluster has not begun, and its nodes bring data:\n{}",
+        shown(map.groups().collect(), nodes, votes)
+    );
     if !may_begin(options, votes.keys().map(|node| &nodes[node]))? {
         return Ok(ExitCode::FAILURE);
     }
@@ -288,19 +288,20 @@ fn ask(server: &Server) -> Result<Option<(String, Vote)>, String> {
 
 /// Describes how up to date each copy of the slots is.
 fn shown(
-    all: &[(&ReplicaGroup, &SlotSet)],
+    mut all: Vec<(&ReplicaGroup, &SlotSet)>,
     nodes: &BTreeMap<String, Entry>,
     votes: &BTreeMap<String, Vote>,
 ) -> String {
     let newest: BTreeMap<&String, _> = votes.iter().map(|(node, vote)| (node, vote.newest())).collect();
     let mut text = String::new();
+    all.sort_by_key(|(group, slots)| (group.table, slots.first()));
     for (group, slots) in all {
         let has = |node: &String, slot: &_| -> Newest {
             newest.get(node).and_then(|of| of.get(&(group.table, *slot))).copied().unwrap_or_default()
         };
         let most = |slot: &_| group.copies().map(|node| has(node, slot)).max().unwrap_or_default();
         let put = "a String takes everything";
-        let named = TableSlots::from([(group.table, (*slots).clone())]);
+        let named = TableSlots::from([(group.table, slots.clone())]);
         writeln!(text, "\nslots {}", set::shown_all(&named)).expect(put);
         for node in group.copies() {
             let address = nodes.get(node).map_or(&**node, |entry| &*entry.address);

@@ -9,7 +9,6 @@ use crate::backups::{SavedTable, Settings};
 use crate::cli::ClusterArgs;
 use crate::entries::{Entry, Table, all_take_settings, entries};
 use crate::first_use::describe_blocked;
-use crate::inventory::Inventory;
 use crate::map::{AddedTable, ChangedGroups, FIRST, Map, ReplicaGroup, Restore, UnknownFields, nodes_for};
 use haypile_base::clock::now_ms;
 use haypile_base::config::Consistency;
@@ -42,24 +41,18 @@ impl Target {
         Ok(entries(&self.0.found)?.into_iter().map(|(id, entry)| (id, entry.address)).collect())
     }
 
-    /// The nodes that may get slots.
-    fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
-        let drained = Inventory::read(&self.0.found)?.wishes.drained;
-        Ok(self.0.nodes()?.into_iter().filter(|(id, _)| !drained.contains(id)).collect())
-    }
-
     /// The number for a new table of this name: the `old` one, unless another table has it.
     pub fn number_for(&self, name: &str, old: Option<TableId>) -> Result<TableId, String> {
         self.0.is_free(name).map_err(|why| format!("{why}: give the restored table a new name with --as"))?;
         match old.filter(|old| !self.map().has_table(*old)) {
             Some(old) => Ok(old),
-            None => self.0.next_number(&self.nodes()?, 1),
+            None => self.0.next_number(&self.0.nodes_for_slots()?, 1),
         }
     }
 
     /// Checks that the cluster can have these tables.
     pub fn check(&self, plan: &Plan, settings: &Settings) -> Result<(), String> {
-        let (found, nodes) = (&self.0.found, self.nodes()?);
+        let (found, nodes) = (&self.0.found, self.0.nodes_for_slots()?);
         all_take_settings(found, "restores")?;
         let first = Table::read(found)?;
         if first.slot_hash != settings.slot_hash {
@@ -108,7 +101,7 @@ impl Target {
         if let Some(first) = plan.get(&FIRST).filter(|first| first.layout() != self.map().layout(FIRST)) {
             set_layout(of, FIRST, first.layout())?;
         }
-        let nodes = self.nodes()?;
+        let nodes = self.0.nodes_for_slots()?;
         self.0.change(format!("has begun to restore {} from {source}", shown(plan)), |epoch, map| {
             plan.iter().fold(map.clone(), |map, (&number, table)| {
                 let (copies, consistency) = match plan.contains_key(&FIRST) {
@@ -131,7 +124,7 @@ impl Target {
     /// All members must have the restored data.
     pub fn finish(&self, plan: &Plan) -> Result<(), String> {
         let before = plan.keys().map(|number| self.0.settings(*number)).collect::<Result<Vec<_>, _>>()?;
-        let nodes = self.nodes()?;
+        let nodes = self.0.nodes_for_slots()?;
         self.0.change(format!("has restored {}", shown(plan)), |epoch, map| {
             plan.iter().zip(&before).fold(map.clone(), |map, ((&number, table), before)| {
                 let (before, wanted) = ((before.0, &*before.1), (table.copies, &*table.consistency));

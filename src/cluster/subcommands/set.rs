@@ -48,7 +48,6 @@ pub fn run(Options { topology, yes, of }: Options) -> Result<ExitCode, String> {
     }
     tables
         .change(format!("has set the topology to {word}"), |epoch, map| map.with_topology(epoch, topology))?;
-    // The nodes read the registry twice a second.
     sleep(UNKNOWN_WAIT);
     println!("the topology is {word}: restart the clients that are connected");
     Ok(ExitCode::SUCCESS)

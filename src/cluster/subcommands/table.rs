@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 /// How long the command waits for the nodes to apply the new map.
 const TAKES_PLACE_WAIT: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(50);
+/// Enough for the nodes to learn of a change, since they read the registry twice a second.
 pub(super) const UNKNOWN_WAIT: Duration = Duration::from_secs(1);
 /// How long the command waits for slots to move after a change of the layout or the copies. They go on moving without it.
 const LAYOUT_WAIT: Duration = Duration::from_secs(15);
@@ -233,7 +234,6 @@ fn set_copies(
     if next != before {
         let what = format!("has given table {number} {copies} copies and the consistency {consistency}");
         tables.change_also_of_standby(what, |epoch, map| map.with_copies(epoch, table, before, next))?;
-        // The nodes read the registry twice a second.
         sleep(UNKNOWN_WAIT);
     }
     let until = Instant::now() + LAYOUT_WAIT;
@@ -274,7 +274,6 @@ fn set_bound(of: &ClusterArgs, table: TableId, max_bytes: u64) -> Result<(), Str
         _ => format!("has given table {} a bound of {max_bytes} bytes", table.0),
     };
     tables.change(what, |epoch, map| map.with_bound(epoch, table, max_bytes))?;
-    // The nodes read the registry twice a second.
     sleep(UNKNOWN_WAIT);
     Ok(())
 }
@@ -305,7 +304,6 @@ pub(super) fn set_layout(of: &ClusterArgs, table: TableId, layout: Layout) -> Re
         }
         sleep(POLL_EVERY);
     }
-    // The nodes read the registry twice a second.
     sleep(UNKNOWN_WAIT);
     println!("table {} has the layout {}", table.0, layout.word());
     Ok(())
@@ -368,8 +366,7 @@ impl Tables {
     /// Checks that the nodes can change a table's consistency, and can give it these copies.
     fn check_copies(&self, table: TableId, copies: Option<u16>) -> Result<(), String> {
         all_take_settings(&self.found, "changes of copies and consistency")?;
-        let (before, drained) = (self.settings(table)?.0, Inventory::read(&self.found)?.wishes.drained);
-        let there = self.nodes()?.iter().filter(|(id, _)| !drained.contains(id)).count();
+        let (before, there) = (self.settings(table)?.0, self.nodes_for_slots()?.len());
         match copies.filter(|copies| *copies != before && nodes_for(*copies) > there) {
             Some(copies) => {
                 Err(format!("{copies} copies need {} nodes, and {there} are there", nodes_for(copies)))
@@ -390,10 +387,7 @@ impl Tables {
     }
 
     fn number_of_existing(&self, number: TableId) -> Result<TableId, String> {
-        self.map
-            .tables()
-            .find(|table| *table == number)
-            .ok_or_else(|| format!("there is no table {}", number.0))
+        self.map.has_table(number).then_some(number).ok_or_else(|| format!("there is no table {}", number.0))
     }
 
     /// Changes the name or the password by which clients log in to a table.
@@ -440,7 +434,7 @@ impl Tables {
     }
 
     /// The nodes that are not silent.
-    pub(super) fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
+    fn nodes(&self) -> Result<Vec<(String, Entry)>, String> {
         let silent = silent(&self.found)?;
         let mut nodes = entries(&self.found)?;
         nodes.retain(|(id, _)| !silent.contains_key(id));
@@ -450,6 +444,12 @@ impl Tables {
             nodes.iter().any(|(other, its)| its.address == entry.address && revision(other) > revision(id))
         };
         Ok(nodes.iter().filter(|node| !is_replaced(node)).cloned().collect())
+    }
+
+    /// The nodes that may get slots.
+    pub(super) fn nodes_for_slots(&self) -> Result<Vec<(String, Entry)>, String> {
+        let drained = Inventory::read(&self.found)?.wishes.drained;
+        Ok(self.nodes()?.into_iter().filter(|(id, _)| !drained.contains(id)).collect())
     }
 
     /// Checks that every node supports tables. Otherwise the nodes would take a map with fewer tables for one
