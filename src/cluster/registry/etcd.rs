@@ -59,8 +59,9 @@ impl Etcd {
         Ok(Etcd { servers, good: AtomicUsize::default(), prefix, cluster, login: Mutex::default() })
     }
 
-    fn entry(&self, key: &str, value: &str) -> Value {
-        json!({"key": BASE64.encode(format!("{}{key}", self.prefix)), "value": BASE64.encode(value)})
+    /// A key of this cluster, as the gateway takes it.
+    fn key(&self, key: &str) -> String {
+        BASE64.encode(format!("{}{key}", self.prefix))
     }
 
     /// The entries in the response to a range request.
@@ -169,14 +170,13 @@ impl Registry for Etcd {
 
     fn read(&self) -> Answer<'_, BTreeMap<String, Found>> {
         Box::pin(async move {
-            let end = format!("{}{BULK}", self.prefix);
-            let range = json!({"key": BASE64.encode(&self.prefix), "range_end": BASE64.encode(end)});
+            let range = json!({"key": self.key(""), "range_end": self.key(BULK)});
             self.found(&self.ask("kv/range", &range).await?).collect()
         })
     }
 
     fn get<'r>(&'r self, keys: &'r [String]) -> Answer<'r, BTreeMap<String, Found>> {
-        let range = |key| json!({"request_range": {"key": BASE64.encode(format!("{}{key}", self.prefix))}});
+        let range = |key: &String| json!({"request_range": {"key": self.key(key)}});
         let ranges: Vec<Value> = keys.iter().map(range).collect();
         Box::pin(async move {
             let answer = self.ask("kv/txn", &json!({"success": ranges})).await?;
@@ -192,11 +192,11 @@ impl Registry for Etcd {
         lease: Option<&'r str>,
     ) -> Answer<'r, bool> {
         let is_unchanged = |(key, revision): &(&str, u64)| {
-            let key = BASE64.encode(format!("{}{key}", self.prefix));
+            let key = self.key(key);
             json!({"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision.to_string()})
         };
         let put = |(key, value): &(&str, &str)| {
-            let mut entry = self.entry(key, value);
+            let mut entry = json!({"key": self.key(key), "value": BASE64.encode(value)});
             if let Some(lease) = lease {
                 entry["lease"] = lease.into();
             }
@@ -211,8 +211,7 @@ impl Registry for Etcd {
     }
 
     fn remove<'r>(&'r self, key: &'r str) -> Answer<'r, ()> {
-        let key = BASE64.encode(format!("{}{key}", self.prefix));
-        Box::pin(async move { self.ask("kv/deleterange", &json!({"key": key})).await.map(drop) })
+        Box::pin(async move { self.ask("kv/deleterange", &json!({"key": self.key(key)})).await.map(drop) })
     }
 
     fn lease(&self, seconds: u32) -> Answer<'_, String> {

@@ -37,7 +37,7 @@ impl Member {
                 (_, Some(leader)) if leader == self.id => {
                     self.lead().await.map_err(|why| format!("the registry's voters do not change yet: {why}"))
                 }
-                _ if self.is_superseded() && self.votes() => Err(SUPERSEDED.to_owned()),
+                _ if self.store.is_superseded() && self.votes() => Err(SUPERSEDED.to_owned()),
                 (_, Some(_)) if self.votes() => Ok(()),
                 _ if !follows_url || Instant::now() < rests_until => Ok(()),
                 _ => self

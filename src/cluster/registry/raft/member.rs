@@ -145,18 +145,15 @@ impl Member {
 
     async fn confirm_log(&self) {
         let voters = || self.logged_voters().addresses;
-        restart::confirm_log((self.id, &self.links), || self.last_log(), voters, &self.candidates).await;
+        restart::confirm_log((self.id, &self.links), || self.store.last_log(), voters, &self.candidates)
+            .await;
         self.allow_elections();
     }
 
     /// Raft does not tell a member that it was removed, so it would stand for election for ever.
     pub fn allow_elections(&self) {
-        let may_win = self.votes() && !self.is_superseded();
+        let may_win = self.votes() && !self.store.is_superseded();
         self.raft.runtime_config().elect(may_win && *locked(&self.candidates) == Candidates::Any);
-    }
-
-    pub fn is_superseded(&self) -> bool {
-        self.store.is_superseded()
     }
 
     /// Whether this node leads, and has lately heard from a quorum.
@@ -177,10 +174,6 @@ impl Member {
     pub fn voters(&self) -> Option<Voters> {
         let logged = Some(self.logged_voters()).filter(|voters| !voters.addresses.is_empty());
         self.url.known().voters.clone().into_iter().chain(logged).max_by_key(|voters| voters.index)
-    }
-
-    pub fn last_log(&self) -> Option<LogId> {
-        self.store.last_log()
     }
 
     pub fn votes(&self) -> bool {
@@ -325,7 +318,7 @@ impl Member {
 
     async fn facts(&self) -> Result<NodeFacts, String> {
         let has_log = self.raft.is_initialized().await.map_err(|error| error.to_string())?;
-        let (voters, last_log, known) = (self.voters(), self.last_log(), self.url.known());
+        let (voters, last_log, known) = (self.voters(), self.store.last_log(), self.url.known());
         let has_begun = has_log || known.cluster_id.is_some() || !known.nodes.is_empty();
         Ok(NodeFacts { id: self.id, has_begun, servers: self.url.servers.clone(), voters, last_log })
     }

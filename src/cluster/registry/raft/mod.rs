@@ -293,7 +293,7 @@ impl RaftRegistry {
                     let moved = search.moved(&member.logged_voters());
                     self.url.known().moved = moved;
                 }
-                let own = self.member.as_ref().map(|member| (member.id, member.last_log()));
+                let own = self.member.as_ref().map(|member| (member.id, member.store.last_log()));
                 return Err(io::Error::other(search.failure(own)));
             }
             leader => self.url.known().leader = leader,

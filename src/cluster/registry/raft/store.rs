@@ -159,19 +159,12 @@ fn read_line(line: &[u8]) -> Result<Record, String> {
     serde_json::from_slice(text).map_err(|error| error.to_string())
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Unreadable {
+    #[error("it has format {0}; this program knows {FORMAT}")]
     Format(u32),
+    #[error("{0}")]
     Damaged(String),
-}
-
-impl From<Unreadable> for String {
-    fn from(why: Unreadable) -> String {
-        match why {
-            Unreadable::Format(format) => format!("it has format {format}; this program knows {FORMAT}"),
-            Unreadable::Damaged(why) => why,
-        }
-    }
 }
 
 /// Parses the file, and returns the length of its valid part. A power failure may have torn the last line.
@@ -201,7 +194,7 @@ fn read(text: &[u8]) -> Result<(LogContent, usize), Unreadable> {
 /// The reason. The file is then unchanged.
 pub fn keep_alone(path: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
-    let (mut content, _) = read(&fs::read(path).map_err(failed)?)?;
+    let (mut content, _) = read(&fs::read(path).map_err(failed)?).map_err(|why| why.to_string())?;
     let mut all = content.snapshot.take().map(|(meta, state)| Applied::new(&meta, state)).unwrap_or_default();
     let behind = all.last.map_or(0, |last| last.index + 1);
     // Apply uncommitted entries, too, since the other members are gone.
@@ -267,7 +260,7 @@ impl Store {
             text = new.compacted(&Applied::default());
             atomic_file::replace(path, &text).map_err(shown)?;
         }
-        let (mut content, length) = read(&text)?;
+        let (mut content, length) = read(&text).map_err(|why| why.to_string())?;
         let file = LogFile::open(path, &text[..length]).map_err(shown)?;
         content.free_bytes = file.free_bytes();
         if let Some(vote) = &mut content.vote
