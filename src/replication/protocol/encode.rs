@@ -19,7 +19,7 @@ use haypile_base::slot::{ShardId, Slot, TableId};
 use haypile_base::util::entropy;
 use haypile_engine::scheduler::messages::SlotPosition;
 use haypile_engine::scheduler::messages::replication::run::{Run, RunSlot};
-use haypile_storage::binlog::{Lsn, Touch};
+use haypile_storage::binlog::Lsn;
 use haypile_storage::store::varint;
 
 pub(super) const FRAME_HEAD_BYTES: usize = 8;
@@ -182,8 +182,7 @@ impl RowsBuilder {
             self.bytes.resize(Self::COUNT_BYTES, 0);
         }
         self.count += 1;
-        self.bytes.push(u8::from(element));
-        Fields(&mut self.bytes).bytes(key).bytes(value);
+        Fields(&mut self.bytes).flag(element).bytes(key).bytes(value);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -236,164 +235,140 @@ impl Fields<'_> {
     /// Encodes a message; a body that ends it is returned instead.
     fn message(&mut self, message: &Message) -> Option<Bytes> {
         match message {
-            Message::Subscribe(subscribe) => self.kind(kind::SUBSCRIBE).subscribe(subscribe),
+            Message::Subscribe(subscribe) => self.byte(kind::SUBSCRIBE).subscribe(subscribe),
             Message::Ack { stream, applied, durable } => {
-                self.kind(kind::ACK).stream(*stream).lsn(*applied).lsn(*durable);
+                self.byte(kind::ACK).stream(*stream).lsn(*applied).lsn(*durable)
             }
-            Message::CopyAck { stream, chunks } => {
-                self.kind(kind::COPY_ACK).stream(*stream).number(*chunks);
-            }
+            Message::CopyAck { stream, chunks } => self.byte(kind::COPY_ACK).stream(*stream).number(*chunks),
             Message::Alive { blocked } => {
-                self.kind(kind::ALIVE).0.extend_from_slice(blocked.as_deref().unwrap_or_default().as_bytes());
+                self.byte(kind::ALIVE).raw(blocked.as_deref().unwrap_or_default().as_bytes())
             }
             Message::Welcome { streams, node, time_ms, missing } => {
-                self.kind(kind::WELCOME).number(u64::from(*streams)).number(*time_ms);
-                self.0.extend_from_slice(node);
-                self.slots(missing);
+                self.byte(kind::WELCOME).number(u64::from(*streams)).number(*time_ms).raw(node).slots(missing)
             }
-            Message::Refused { why } => self.kind(kind::REFUSED).0.extend_from_slice(why.as_bytes()),
+            Message::Refused { why } => self.byte(kind::REFUSED).raw(why.as_bytes()),
             Message::CopyBegin { stream, slots } => {
-                self.kind(kind::COPY_BEGIN).stream(*stream).positions(slots);
+                self.byte(kind::COPY_BEGIN).stream(*stream).positions(slots)
             }
             Message::CopyKeys { stream, table, slot, keys } => {
-                self.kind(kind::COPY_KEYS).stream(*stream).slot(*table, *slot).names(keys);
+                self.byte(kind::COPY_KEYS).stream(*stream).slot(*table, *slot).names(keys)
             }
             Message::CopyRows { stream, table, slot, rows } => {
-                self.kind(kind::COPY_ROWS).stream(*stream).slot(*table, *slot);
-                self.number(rows.plain_bytes as u64).0.push(u8::from(rows.is_packed));
+                self.byte(kind::COPY_ROWS).stream(*stream).slot(*table, *slot);
+                self.number(rows.plain_bytes as u64).flag(rows.is_packed);
                 return Some(rows.bytes.clone());
             }
             Message::CopyMark { stream, upto } => {
-                self.kind(kind::COPY_MARK).stream(*stream).number(u64::from(*upto));
+                self.byte(kind::COPY_MARK).stream(*stream).number(u64::from(*upto))
             }
-            Message::CopyEnd { stream } => {
-                self.kind(kind::COPY_END).stream(*stream);
-            }
-            Message::StreamFrom { stream, next } => {
-                self.kind(kind::STREAM_FROM).stream(*stream).lsn(*next);
-            }
-            Message::Record(record) => return Some(self.kind(kind::RECORD).record(record)),
-            Message::Run(run) => return Some(self.kind(kind::RUN).run(run)),
-            Message::Together { begin } => self.kind(kind::TOGETHER).0.push(u8::from(*begin)),
-            Message::Upto { stream, lsn } => {
-                self.kind(kind::UPTO).stream(*stream).lsn(*lsn);
-            }
-            Message::Forget { slots } => {
-                self.kind(kind::FORGET).number(slots.len() as u64);
-                for ((table, slot), history) in slots {
-                    self.slot(*table, *slot).history(history);
-                }
-            }
+            Message::CopyEnd { stream } => self.byte(kind::COPY_END).stream(*stream),
+            Message::StreamFrom { stream, next } => self.byte(kind::STREAM_FROM).stream(*stream).lsn(*next),
+            Message::Record(record) => return Some(self.byte(kind::RECORD).record(record)),
+            Message::Run(run) => return Some(self.byte(kind::RUN).run(run)),
+            Message::Together { begin } => self.byte(kind::TOGETHER).flag(*begin),
+            Message::Upto { stream, lsn } => self.byte(kind::UPTO).stream(*stream).lsn(*lsn),
+            Message::Forget { slots } => self
+                .byte(kind::FORGET)
+                .list(slots, |fields, ((table, slot), history)| fields.slot(*table, *slot).history(history)),
             Message::Beat { published, time_ms } => {
-                self.kind(kind::HEARTBEAT).number((*time_ms).max(1)).lsns(published)
+                self.byte(kind::HEARTBEAT).number((*time_ms).max(1)).lsns(published)
             }
-            Message::EarlyBeat { published } => self.kind(kind::HEARTBEAT).number(0).lsns(published),
-            Message::Mark { published } => self.kind(kind::MARK).lsns(published),
-            Message::Reached { marks } => {
-                self.kind(kind::REACHED).number(*marks);
-            }
+            Message::EarlyBeat { published } => self.byte(kind::HEARTBEAT).number(0).lsns(published),
+            Message::Mark { published } => self.byte(kind::MARK).lsns(published),
+            Message::Reached { marks } => self.byte(kind::REACHED).number(*marks),
             Message::Functions { dump } => {
-                self.kind(kind::FUNCTIONS);
+                self.byte(kind::FUNCTIONS);
                 return Some(dump.clone());
             }
             Message::Publish(Publication { sharded, channel, payload }) => {
-                self.kind(kind::PUBLISH).0.push(u8::from(*sharded));
-                self.bytes(channel);
+                self.byte(kind::PUBLISH).flag(*sharded).bytes(channel);
                 return Some(payload.clone());
             }
-        }
+        };
         None
     }
 
-    fn subscribe(&mut self, subscribe: &Subscribe) {
+    fn subscribe(&mut self, subscribe: &Subscribe) -> &mut Self {
         self.number(u64::from(subscribe.tables)).number(u64::from(subscribe.slots_per_table));
-        self.0.push(u8::from(subscribe.crc16));
-        self.0.extend_from_slice(&subscribe.node);
+        self.flag(subscribe.crc16).raw(&subscribe.node);
         self.number(subscribe.slot_counts.len() as u64);
         for (table, slots) in &subscribe.slot_counts {
             self.number(u64::from(table.0)).number(u64::from(*slots));
         }
-        self.0.push(u8::from(subscribe.slots.is_some()));
+        self.flag(subscribe.slots.is_some());
         if let Some(slots) = &subscribe.slots {
             self.slots(slots);
         }
         self.positions(&subscribe.positions);
-        self.number(subscribe.rewinds.len() as u64);
-        for Rewind { slot: (table, slot), fork, keys } in &subscribe.rewinds {
-            self.slot(*table, *slot).number(fork.index).number(fork.term).names(keys);
-        }
+        self.list(&subscribe.rewinds, |fields, Rewind { slot: (table, slot), fork, keys }| {
+            fields.slot(*table, *slot).number(fork.index).number(fork.term).names(keys)
+        })
     }
 
-    fn lsns(&mut self, lsns: &[Lsn]) {
-        self.number(lsns.len() as u64);
-        lsns.iter().for_each(|lsn| {
-            self.lsn(*lsn);
-        });
+    fn lsns(&mut self, lsns: &[Lsn]) -> &mut Self {
+        self.list(lsns, |fields, lsn| fields.lsn(*lsn))
     }
 
-    fn names(&mut self, names: &[Bytes]) {
-        self.number(names.len() as u64);
-        names.iter().for_each(|name| {
-            self.bytes(name);
-        });
+    fn names(&mut self, names: &[Bytes]) -> &mut Self {
+        self.list(names, |fields, name| fields.bytes(name))
     }
 
     fn record(&mut self, record: &Record) -> Bytes {
         self.stream(record.stream).lsn(record.lsn).number(record.time_ms);
         let has_parts = !record.parts.is_empty();
         let exact = if record.exact { record_flag::EXACT } else { 0 };
-        self.0.push(exact | if has_parts { record_flag::PARTS } else { 0 });
+        self.byte(exact | if has_parts { record_flag::PARTS } else { 0 });
         if has_parts {
-            self.number(record.parts.len() as u64);
-            for (stream, lsn) in &record.parts {
-                self.stream(*stream).lsn(*lsn);
-            }
+            self.list(&record.parts[..], |fields, (stream, lsn)| fields.stream(*stream).lsn(*lsn));
         }
-        self.number(record.touches.len() as u64);
-        for Touch { table, slot, index, term } in &record.touches {
-            self.slot(*table, *slot).number(*index).number(*term);
-        }
+        self.list(&record.touches[..], |fields, of| {
+            fields.slot(of.table, of.slot).number(of.index).number(of.term)
+        });
         record.body.clone()
     }
 
     fn run(&mut self, run: &Run) -> Bytes {
         self.stream(run.stream).lsn(run.first).lsn(run.last);
         self.number(run.operations_max as u64).number(run.body_max_bytes as u64);
-        self.number(run.slots.len() as u64);
-        for RunSlot { first, more } in &run.slots {
-            self.slot(first.table, first.slot).number(first.index).number(first.term).number(*more);
-        }
+        self.list(&run.slots[..], |fields, RunSlot { first, more }| {
+            fields.slot(first.table, first.slot).number(first.index).number(first.term).number(*more)
+        });
         run.records.clone()
     }
 
     /// Runs of adjacent slots: the first slot, and how many follow it.
-    fn slots(&mut self, tables: &TableSlots) {
+    fn slots(&mut self, tables: &TableSlots) -> &mut Self {
         let runs = |(table, slots)| set::ranges(slots).into_iter().map(move |run| (table, run));
-        let runs: Vec<_> = tables.iter().flat_map(runs).collect();
-        self.number(runs.len() as u64);
-        for (table, (first, last)) in runs {
-            self.slot(*table, first).number(u64::from(last.0 - first.0));
-        }
+        let runs: Vec<(&TableId, (Slot, Slot))> = tables.iter().flat_map(runs).collect();
+        self.list(&runs, |fields, &(table, (first, last))| {
+            fields.slot(*table, first).number(u64::from(last.0 - first.0))
+        })
     }
 
-    fn positions(&mut self, positions: &[SlotPosition]) {
-        self.number(positions.len() as u64);
-        for SlotPosition { table, slot, index, term } in positions {
-            self.slot(*table, *slot).number(*index).number(*term);
-        }
+    fn positions(&mut self, positions: &[SlotPosition]) -> &mut Self {
+        self.list(positions, |fields, at| fields.slot(at.table, at.slot).number(at.index).number(at.term))
     }
 
-    fn history(&mut self, history: &History) {
-        self.0.push(u8::from(history.whole));
-        self.number(history.ends.len() as u64);
-        for end in &history.ends {
-            self.number(end.index).number(end.term);
-        }
+    fn history(&mut self, history: &History) -> &mut Self {
+        self.flag(history.whole).list(&history.ends, |fields, end| fields.number(end.index).number(end.term))
     }
 
-    fn kind(&mut self, kind: u8) -> &mut Self {
-        self.0.push(kind);
+    /// The number of items, and then each of them.
+    fn list<T>(&mut self, items: &[T], one: impl for<'f> Fn(&'f mut Self, &T) -> &'f mut Self) -> &mut Self {
+        self.number(items.len() as u64);
+        for item in items {
+            one(self, item);
+        }
         self
+    }
+
+    fn byte(&mut self, byte: u8) -> &mut Self {
+        self.0.push(byte);
+        self
+    }
+
+    fn flag(&mut self, flag: bool) -> &mut Self {
+        self.byte(u8::from(flag))
     }
 
     fn stream(&mut self, stream: ShardId) -> &mut Self {
@@ -409,7 +384,12 @@ impl Fields<'_> {
     }
 
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.number(bytes.len() as u64).0.extend_from_slice(bytes);
+        self.number(bytes.len() as u64).raw(bytes)
+    }
+
+    /// Without their length.
+    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.0.extend_from_slice(bytes);
         self
     }
 
