@@ -553,44 +553,33 @@ impl Tokenizer {
     /// Processes an entry that is not a key.
     fn understand(&mut self, code: u8, at: Range<usize>) -> Result<Parsed, Flaw> {
         let mut source = self.source(at.clone());
-        let event = match code {
+        match code {
             code::AUX => {
-                let [name, value] = [source.text(), source.text()]
-                    .map(|text| text.map(|text| String::from_utf8_lossy(&text).into_owned()));
-                Event::Aux {
-                    name: name.map_err(|_| Flaw::Content)?,
-                    value: value.map_err(|_| Flaw::Content)?,
-                }
+                let mut text = || source.text().map(|text| String::from_utf8_lossy(&text).into_owned());
+                let (Ok(name), Ok(value)) = (text(), text()) else { return Err(Flaw::Content) };
+                return Ok(Parsed::Event(Event::Aux { name, value }));
             }
             code::FUNCTION => {
                 self.function = self.text(at)?;
-                Event::Function
+                return Ok(Parsed::Event(Event::Function));
             }
             code::SELECT_DB => {
                 let db = source.length().map_err(|_| Flaw::Content)?;
                 self.db = u32::try_from(db).map_err(|_| Flaw::Db(db))?;
-                return Ok(Parsed::Nothing);
             }
-            code::EXPIRE_S | code::EXPIRE_MS => {
-                self.expire_ms = Some(expiry(&self.buffer[at]));
-                return Ok(Parsed::Nothing);
-            }
+            code::EXPIRE_S | code::EXPIRE_MS => self.expire_ms = Some(expiry(&self.buffer[at])),
             code::MODULE_AUX => {
                 let module = source.length().map_err(|_| Flaw::Content)?;
                 (self.auxiliary, self.skip) = (Some(foreign::module_name(module)), Some(Skip::module()));
-                return Ok(Parsed::Nothing);
             }
-            code::KEY_METADATA => {
-                self.classes_left = source.length().map_err(|_| Flaw::Content)?;
-                return Ok(Parsed::Nothing);
-            }
+            code::KEY_METADATA => self.classes_left = source.length().map_err(|_| Flaw::Content)?,
             code::TEMPLATE => {
                 let max = self.value_max_bytes;
-                return match self.templates.add(&mut Source::new(&self.buffer[at], max), max) {
-                    Ok(()) => Ok(Parsed::Nothing),
-                    Err(Refused::TooLong) => Err(Flaw::TooLong(max)),
-                    Err(_) => Err(Flaw::Content),
-                };
+                match self.templates.add(&mut Source::new(&self.buffer[at], max), max) {
+                    Ok(()) => {}
+                    Err(Refused::TooLong) => return Err(Flaw::TooLong(max)),
+                    Err(_) => return Err(Flaw::Content),
+                }
             }
             code::END => {
                 let mut digest = self.digest.clone();
@@ -601,12 +590,12 @@ impl Tokenizer {
                     return Err(Flaw::Checksum);
                 }
                 self.ended = true;
-                Event::End
+                return Ok(Parsed::Event(Event::End));
             }
             // Hints about table sizes, and when or how often a key was used.
-            _ => return Ok(Parsed::Nothing),
-        };
-        Ok(Parsed::Event(event))
+            _ => {}
+        }
+        Ok(Parsed::Nothing)
     }
 
     fn source(&self, at: Range<usize>) -> Source<'_> {

@@ -189,7 +189,7 @@ impl Machine {
                     let Some(line) = self.line()? else { return Ok(None) };
                     self.announced(&line)?;
                 }
-                State::Copy { rdb, .. } => match rdb.advance()? {
+                State::Copy { rdb, end } => match rdb.advance()? {
                     Some(rdb::Event::Begin { .. }) => return Ok(Some(Event::Copy)),
                     Some(rdb::Event::Key) => return Ok(Some(Event::Key)),
                     Some(rdb::Event::Function) => return Ok(Some(Event::Function)),
@@ -199,7 +199,8 @@ impl Machine {
                     }
                     Some(rdb::Event::Aux { name, value }) => self.aux(&name, &value),
                     Some(rdb::Event::End) => self.copied()?,
-                    None => return self.copy_goes_on().map(|()| None),
+                    None if matches!(end, End::Left(0)) => return Err(Failure::RdbEnd),
+                    None => return Ok(None),
                 },
                 State::Mark(mark) => {
                     let Some(came) = self.input.rest().get(..MARK_BYTES) else { return Ok(None) };
@@ -411,13 +412,6 @@ impl Machine {
             && let Ok(db) = value.parse()
         {
             self.position.db = db;
-        }
-    }
-
-    fn copy_goes_on(&self) -> Result<(), Failure> {
-        match self.state {
-            State::Copy { end: End::Left(0), .. } => Err(Failure::RdbEnd),
-            _ => Ok(()),
         }
     }
 

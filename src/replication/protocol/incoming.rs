@@ -190,10 +190,7 @@ impl IncomingStream {
         let Some(copy) = &mut self.copy else { return CompleteSlots::default() };
         let mut ready = CompleteSlots::default();
         let complete = &copy.slots[..copy.complete];
-        let is_complete = |rewound: &Rewound| complete.contains(&rewound.at);
-        while copy.rewinding.front().is_some_and(is_complete)
-            && let Some(rewound) = copy.rewinding.pop_front()
-        {
+        while let Some(rewound) = copy.rewinding.pop_front_if(|rewound| complete.contains(&rewound.at)) {
             ready.rewind.push(rewound);
         }
         self.slots_begun -= ready.rewind.len() as u64;

@@ -56,15 +56,11 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
     let mut operations = Vec::new();
     let mut swaps = Vec::new();
     for operation in reader {
-        match operation.map_err(SplitError::Body)? {
-            Operation::Effect(effect) => {
+        let operation = operation.map_err(SplitError::Body)?;
+        match operation {
+            Operation::Effect(ref effect) | Operation::Patch(ref effect) => {
                 if touched(&record.touches, effect.table, effect.slot) {
-                    operations.push(Operation::Effect(effect));
-                }
-            }
-            Operation::Patch(effect) => {
-                if touched(&record.touches, effect.table, effect.slot) {
-                    operations.push(Operation::Patch(effect));
+                    operations.push(operation);
                 }
             }
             Operation::SlotWide(SlotWide::Flush { table, slots }) => {
@@ -102,10 +98,6 @@ pub fn split(record: Record, placement: &Placement) -> Result<Split, SplitError>
         record.lsn
     );
     Ok(split)
-}
-
-fn is_element(operation: &Operation) -> bool {
-    matches!(operation, Operation::Effect(of) | Operation::Patch(of) if matches!(of.change, Change::Element { .. }))
 }
 
 fn touched(touches: &[Touch], table: TableId, slot: Slot) -> bool {
@@ -193,7 +185,7 @@ fn write(
                 if placement.shard_of(effect.slot) == shard {
                     writer.operation(operation);
                     batch.operations += 1;
-                    batch.elements |= is_element(operation);
+                    batch.elements |= matches!(effect.change, Change::Element { .. });
                 }
                 continue;
             }

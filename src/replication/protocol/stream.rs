@@ -496,9 +496,7 @@ impl Stream {
             return false;
         }
         self.told = (applied, durable);
-        while let Some((_, bytes)) = self.unacknowledged.front().filter(|(last, _)| *last <= applied).copied()
-        {
-            self.unacknowledged.pop_front();
+        while let Some((_, bytes)) = self.unacknowledged.pop_front_if(|(last, _)| *last <= applied) {
             self.unacknowledged_bytes -= bytes;
         }
         true
