@@ -13,6 +13,7 @@ use haypile_base::util::atomic_file;
 use haypile_base::util::progress::Progress;
 use haypile_engine::routing::files::{placement_path, read_placement};
 use haypile_storage::binlog::extract::{self, Found};
+use haypile_storage::binlog::segment::segment_path;
 use haypile_storage::binlog::{LogError, Lsn, Record};
 use haypile_storage::checkpoint::manifest::Manifest;
 use haypile_storage::disks::shard_name;
@@ -293,7 +294,7 @@ impl Archive {
     ) -> Result<T, String> {
         let wanted = self.segment(shard, segment, u64::MAX)?;
         let scratch = Scratch::new(&std::env::temp_dir(), "haypile-archive")?;
-        let path = scratch.path.join(segment_name(segment[0].first));
+        let path = segment_path(&scratch.path, Lsn(segment[0].first));
         let progress = Progress::new("looking for the record", Some(wanted.bytes()));
         let fetched = wanted.fetch(&self.location, &path, &progress).await;
         let found = fetched.and_then(|()| look(&scratch.path).map_err(|error| error.to_string()));
@@ -306,10 +307,6 @@ impl Archive {
 fn begun_ms(pieces: &[PieceName]) -> u64 {
     let with_frames = pieces.iter().find(|piece| piece.has_frames()).unwrap_or(&pieces[0]);
     with_frames.time_ms.min(pieces[0].time_ms)
-}
-
-fn segment_name(first: u64) -> String {
-    format!("{first:020}.log")
 }
 
 impl RestorePoint {
@@ -409,7 +406,7 @@ impl RestorePoint {
         for (number, (log, end)) in logs.iter().zip(&self.base.backup.ends).enumerate() {
             let dir = dir.join(format!("shard-{number:03}/log"));
             for (first, segment) in &log.segments {
-                downloads.install(segment, &dir.join(segment_name(*first)))?;
+                downloads.install(segment, &segment_path(&dir, Lsn(*first)))?;
             }
             let before = self.before.filter(|(of, _)| usize::from(of.0) == number).map(|(_, lsn)| lsn);
             match self.end_of_log(&dir, Lsn(*end), log.least, before) {

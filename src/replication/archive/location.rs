@@ -329,12 +329,9 @@ impl Location {
         let mut removed = self.store.delete_stream(stream::iter(keys).boxed());
         while let Some(one) = removed.next().await {
             match one.map_err(|error| self.failure(error)) {
-                // Not every store removes several objects with one request.
-                Err(failure) if failure.kind == Kind::Unsupported => {
-                    return self.remove_singly(bucket, names).await;
-                }
-                // A bucket gives one answer for all of them, so it does not say that the others are gone.
-                Err(failure) if failure.kind == Kind::Missing => {
+                // Not every store removes several objects with one request. And a bucket gives one answer for all of
+                // them, so a missing one does not say that the others are gone.
+                Err(Failure { kind: Kind::Unsupported | Kind::Missing, .. }) => {
                     return self.remove_singly(bucket, names).await;
                 }
                 Err(failure) => return Err(failure),

@@ -2,13 +2,14 @@
 //! by a signal. One left by `kill -9` is removed when the next one is made beside it.
 
 use haypile_base::util::files::{if_there, stop_creating_dirs};
+use haypile_base::util::locked;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// An empty file that tells a temporary directory from one that somebody has given such a name.
 pub const MARK: &str = "haypile.temporary";
@@ -30,20 +31,20 @@ impl Scratch {
     pub fn new(within: &Path, prefix: &str) -> Result<Scratch, String> {
         let failed = |error: io::Error| format!("{}: {error}", within.display());
         fs::create_dir_all(within).and_then(|()| remove_abandoned(within, prefix)).map_err(failed)?;
-        let mut all = all();
+        let mut all = locked(&ALL);
         let mut names = (std::process::id()..).map(|number| within.join(format!("{prefix}-{number}")));
         let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are enough numbers");
-        let locked = fs::DirBuilder::new().mode(0o700).create(&path).and_then(|()| File::open(&path));
-        let locked = locked.map_err(failed)?;
+        let dir = fs::DirBuilder::new().mode(0o700).create(&path).and_then(|()| File::open(&path));
+        let dir = dir.map_err(failed)?;
         // Where directories cannot be locked, none is taken for abandoned either.
-        let _unlocked = locked.try_lock();
+        let _unlocked = dir.try_lock();
         all.push(path.clone());
         File::create(path.join(MARK)).map_err(failed)?;
-        Ok(Scratch { path, _locked: locked })
+        Ok(Scratch { path, _locked: dir })
     }
 
     pub fn remove(self) -> Result<(), String> {
-        let mut all = all();
+        let mut all = locked(&ALL);
         all.retain(|path| *path != self.path);
         remove(&self.path).map_err(|error| format!("{}: {error}", self.path.display()))
     }
@@ -56,7 +57,7 @@ pub fn remove_on_signals() -> Result<(), String> {
             .map_err(|error| format!("watching for signals: {error}"))?;
     std::thread::spawn(move || {
         let Some(signal) = signals.forever().next() else { return };
-        let all = all();
+        let all = locked(&ALL);
         stop_creating_dirs();
         for path in all.iter() {
             if (1..REMOVALS_MAX).all(|_| remove(path).is_err())
@@ -99,8 +100,4 @@ pub(super) fn remove_abandoned(within: &Path, prefix: &str) -> io::Result<()> {
 
 fn remove(path: &Path) -> io::Result<()> {
     if_there(fs::remove_dir_all(path)).map(drop)
-}
-
-fn all() -> MutexGuard<'static, Vec<PathBuf>> {
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -94,10 +94,7 @@ impl<'c> OfVersion<'c> {
 
     /// Those with this tag.
     pub fn tagged(&self, tag: u8) -> impl Iterator<Item = (&'c [u8], Option<&'c Bytes>)> + '_ {
-        self.all
-            .iter()
-            .filter(move |(sub, _)| sub.first() == Some(&tag))
-            .map(|(sub, value)| (&sub[..], *value))
+        self.iter().filter(move |(sub, _)| sub.first() == Some(&tag))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&'c [u8], Option<&'c Bytes>)> + '_ {

@@ -10,15 +10,13 @@ use super::source::{OneKey, reading};
 use haypile_base::error::Stop;
 use haypile_base::slot::{SlotHash, TableId};
 use haypile_commands::types::dump::{self, Reader};
-use haypile_engine::scheduler::messages::ReplicationSnapshot;
+use haypile_engine::scheduler::messages::{ReplicationSnapshot, SlotPosition};
 use haypile_storage::store::row::{Body, Kind, Row};
 use haypile_storage::store::tx::{KeyRef, OwnChanges, Tx};
 use haypile_storage::store::{Generation, Step, View};
 use std::collections::BTreeSet;
 
 const SELECT_DB: u8 = 254;
-/// Of a payload: version and checksum.
-const FOOTER_BYTES: usize = 10;
 /// The name of the last AUX field of a file that lacks the expiry times of hash fields.
 pub const NOTE_WITHOUT_TIMES: &[u8] = b"haypile-without-field-expiry";
 
@@ -58,7 +56,7 @@ impl RdbContents {
             dump::put_text(out.buffer(), name.as_bytes());
             dump::put_text(out.buffer(), value.as_bytes());
         }
-        let functions = self.functions.len().saturating_sub(FOOTER_BYTES);
+        let functions = self.functions.len().saturating_sub(dump::FOOTER_BYTES);
         out.buffer().extend_from_slice(&self.functions[..functions]);
         let with_data = self.shards.iter().flat_map(|snapshot| &snapshot.slots);
         let tables: BTreeSet<TableId> = with_data.map(|(at, _)| at.table).collect();
@@ -67,11 +65,10 @@ impl RdbContents {
             let mut selected = false;
             for snapshot in &self.shards {
                 snapshot.reader.with_snapshot(|view| {
-                    let of_table = snapshot.slots.iter().filter(|(at, _)| at.table == table);
-                    of_table.into_iter().try_for_each(|(at, generation)| {
-                        let slot = SlotRows { table, generation: *generation, view, at: at.slot };
-                        self.put_slot(&slot, &mut selected, note, &mut out).map(|hashes| expiring += hashes)
-                    })
+                    for slot in snapshot.slots.iter().filter(|(at, _)| at.table == table) {
+                        expiring += self.put_slot(view, slot, &mut selected, note, &mut out)?;
+                    }
+                    Ok::<(), Stop>(())
                 })?;
             }
         }
@@ -90,13 +87,14 @@ impl RdbContents {
     /// Returns the number of hashes whose fields may expire.
     fn put_slot(
         &self,
-        slot: &SlotRows<'_, '_>,
+        view: &View<'_>,
+        &(SlotPosition { table, slot, .. }, generation): &(SlotPosition, Generation),
         selected: &mut bool,
         note: &mut NoteLarge<'_>,
         out: &mut RdbWriter<'_>,
     ) -> Result<u64, Stop> {
-        let mut rows = slot.view.rows(slot.generation, None);
-        let scope = reading(slot.table, self.hash, self.now_ms);
+        let mut rows = view.rows(generation, None);
+        let scope = reading(table, self.hash, self.now_ms);
         let (mut changes, mut expiring) = (OwnChanges::default(), 0);
         while let Step::Item(item) = rows.next()? {
             let row = item.row()?;
@@ -106,29 +104,21 @@ impl RdbContents {
             }
             if !std::mem::replace(selected, true) {
                 out.buffer().push(SELECT_DB);
-                dump::put_length(out.buffer(), u64::from(slot.table.0));
+                dump::put_length(out.buffer(), u64::from(table.0));
             }
             if matches!((row.kind, &row.body), (Kind::String, Body::Inline(_))) {
                 put_short_string(item.name, &row, out)?;
                 continue;
             }
             if matches!(row.body, Body::Elements { .. }) {
-                note(slot.table, item.name, &row);
+                note(table, item.name, &row);
             }
-            let key = KeyRef { table: slot.table, slot: slot.at, name: item.name };
-            let mut source = OneKey { view: slot.view, incarnation: slot.generation, row: row.clone() };
+            let key = KeyRef { table, slot, name: item.name };
+            let mut source = OneKey { view, incarnation: generation, row: row.clone() };
             put_key(&mut Tx::new(scope, &mut source, &mut changes), key, &row, self.reader, out)?;
             changes.clear();
             expiring += u64::from(row.field_expire_ms.is_some());
         }
         Ok(expiring)
     }
-}
-
-/// A slot in the snapshot of a shard.
-struct SlotRows<'v, 'd> {
-    table: TableId,
-    at: haypile_base::slot::Slot,
-    generation: Generation,
-    view: &'v View<'d>,
 }

@@ -70,12 +70,8 @@ impl Location {
         }
     }
 
-    /// The name of the archive's object that has this key in the bucket.
-    pub(super) fn own_name<'k>(&self, key: &'k str) -> Option<&'k str> {
-        self.name_of(key).filter(|name| names::is_own(name))
-    }
-
-    fn name_of<'k>(&self, key: &'k str) -> Option<&'k str> {
+    /// The name of the object that has this key in the bucket.
+    pub(super) fn name_of<'k>(&self, key: &'k str) -> Option<&'k str> {
         match self.root.as_ref() {
             "" => Some(key),
             root => key.strip_prefix(root)?.strip_prefix('/'),

@@ -141,7 +141,8 @@ impl Location {
             let below = format!("{}/", self.name(prefix));
             match self.retry(prefix, || bucket.uploads(&below)).await {
                 Ok(uploads) => {
-                    for upload in uploads.iter().filter(|upload| self.own_name(&upload.key).is_some()) {
+                    for upload in uploads.iter().filter(|of| self.name_of(&of.key).is_some_and(names::is_own))
+                    {
                         self.abort(bucket, upload).await.map_err(failed)?;
                     }
                 }
