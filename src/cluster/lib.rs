@@ -84,13 +84,9 @@
 //!
 //! 1. A table with the layout `single` has one replica group. The planner treats it as one large slot
 //!    (`plan.rs`), and an order to move a part of it is refused.
-//! 2. An election prefers a voter that has the newest records of all its slots (`election.rs`). If there is
-//!    none, each slot still goes to a voter with its newest record, and the table is *split*.
-//!    `haypile cluster elect` chooses in the same way.
-//! 3. No node serves a split table: its cores are told that all slots are undecided, so commands are retried.
-//!    The primaries hand their slots to the one that has the most, as in step 6 above (`layout.rs`). The map
-//!    then merges the groups (`map.rs`).
-//! 4. A spread table that is to become single is served as before, while the planner gives all its slots the
+//! 2. An election, and `haypile cluster elect`, prefers a voter that has the newest records of all its slots
+//!    (`election.rs`). If there is none, the table is *split*. `layout.rs` says how it gets one primary again.
+//! 3. A spread table that is to become single is served as before, while the planner gives all its slots the
 //!    same members and primary (`placement.rs`). The map that merges its groups makes it single.
 //!
 //! # The registry that nodes keep

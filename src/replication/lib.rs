@@ -59,9 +59,7 @@
 //! after that moment into one order. `to_redis` makes the bytes that are sent.
 //!
 //! 1. `to_redis/rdb_file.rs` writes an RDB file from the snapshots.
-//! 2. `to_redis/commands.rs` translates each record into commands. A record says what rows and elements have
-//!    become, not which command changed them. If it has all elements of a value, the value is recreated.
-//!    Otherwise Redis already has the value, and single elements are changed. For a list,
+//! 2. `to_redis/commands.rs` translates each record into commands, and says how. For a list,
 //!    `src/commands/types/list/difference.rs` works out what was pushed and popped.
 //! 3. Where a record is not enough, the key's full value is read from a snapshot and sent
 //!    (`to_redis/full_value.rs`). Records of that key up to the snapshot are then skipped.
@@ -70,22 +68,11 @@
 //!
 //! # The archive
 //!
-//! `archive/FORMAT.md` describes the objects of an archive.
+//! `archive/FORMAT.md` describes the objects of an archive, and `archive/mod.rs` the modules that write and read them.
 //!
-//! The archive's thread (`archive/ship.rs`) makes hard links to log segments before the log can reuse them
-//! (`archive/links.rs`), and uploads the records that a crash can no longer lose (`archive/logs.rs`). From
-//! time to time it asks the node for a backup, which becomes a *base*: the starting point of a restore
-//! (`archive/bases.rs`). Every version of a settings file, such as `slots.toml`, is recorded when it is
-//! written (`archive/settings.rs`). The end that the archive reports advances only while no base that it
-//! needs is missing.
-//!
-//! Requests to an S3-compatible store use a client that times out on silence and classifies every failure
-//! (`archive/http.rs`, `archive/failure.rs`). Only `archive/retry.rs` repeats them, and every request must be
-//! safe to repeat.
-//!
-//! A restore (`archive/fetch.rs`) first downloads everything that it needs into the new data directory, under
-//! the names of the objects (`archive/downloads.rs`). Only then does it assemble the chosen moment. So a
-//! later attempt can reuse the downloads, whichever moment it restores.
+//! The archive gets only records that a crash can no longer lose (`archive/logs.rs`). The end that it reports
+//! advances only while no base that it needs is missing. Only `archive/retry.rs` repeats requests to a store, and
+//! every request must be safe to repeat.
 //!
 //! # Invariants
 //!
