@@ -6,7 +6,6 @@ use super::multi_node::{NO_CLIENT, has_slots};
 use super::routing::first_slot;
 use super::spread::{self, Share};
 use super::work::{Forwarded, ForwardedWork, Takes, UNREACHABLE};
-use super::{waiting, watching};
 use crate::conn::client::connection::{ConnIndex, Connections};
 use crate::conn::client::pending::ReplyTicket;
 use bytes::Bytes;
@@ -94,7 +93,7 @@ impl Forwarder<'_> {
             return self.wait_from(forwarded, call);
         }
         if forwarded.takes == Takes::Watched && is_not_served(&reply) {
-            let reply = watching::watches_are_gone(&mut self.cluster.watches, &forwarded, false);
+            let reply = self.watches_are_gone(&forwarded, false);
             return self.answer_forwarded(&forwarded, reply);
         }
         match moved_to(&reply) {
@@ -140,7 +139,7 @@ impl Forwarder<'_> {
                 format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
             self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)))
         } else if forwarded.takes == Takes::Watched {
-            let reply = watching::watches_are_gone(&mut self.cluster.watches, &forwarded, true);
+            let reply = self.watches_are_gone(&forwarded, true);
             self.answer_forwarded(&forwarded, reply)
         } else {
             self.forward_later(forwarded)
@@ -200,8 +199,8 @@ impl Forwarder<'_> {
         let Some(reply) = self.continue_scan(forwarded, reply) else { return Outcome::UnderWay };
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => reply_of_block(reply, skipped),
-            (_, Takes::Watch | Takes::Watched) => watching::watch_answered(self, forwarded, reply),
-            _ => return waiting::primary_answered(self, forwarded.ticket, reply),
+            (_, Takes::Watch | Takes::Watched) => self.watch_answered(forwarded, reply),
+            _ => return self.primary_answered(forwarded.ticket, reply),
         };
         Outcome::reply(forwarded.ticket, reply)
     }
