@@ -10,6 +10,7 @@ use super::spread::{items_of, text};
 use crate::conn::client::connection::ConnIndex;
 use crate::conn::client::pending::ReplyTicket;
 use bytes::Bytes;
+use dial::refusal::Refusal;
 use haypile_base::error::ClientError;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
@@ -26,10 +27,8 @@ pub(crate) fn invalidated(message: &Bytes) -> Option<Vec<Bytes>> {
 }
 
 fn refused(link: TrackingLink<'_>) -> Option<ClientError> {
-    let why = match link.refusal? {
-        "ERR syntax error" => "it has an earlier version",
-        why => why,
-    };
+    let why = link.refusal?;
+    let why = if Refusal::of(why) == Refusal::Syntax { "it has an earlier version" } else { why };
     Some(ClientError::new(format!("ERR {} cannot tell this node which keys change: {why}", link.peer)))
 }
 
