@@ -7,7 +7,7 @@ use super::accept::Listeners;
 use super::client::affinity::MoveBudget;
 use super::client::backpressure::MemoryWaits;
 use super::client::connection::{ConnIndex, Connection};
-use super::client::{counts, encrypted, limited, reserve};
+use super::client::{counts, encrypted, reserve};
 use super::core::Core;
 use super::distributed;
 use super::forward::links::windows;
@@ -185,7 +185,7 @@ impl Serving {
     /// `idle_check_ms`: when connections are next checked for being idle.
     fn tick(&mut self, idle_check_ms: &mut u64) -> Result<(), Fault> {
         let Core { holding, connections, owner, .. } = &mut self.core;
-        limited::retry_due(&mut holding.limiter, connections, owner.context.clock.monotonic_ms());
+        holding.limiter.retry_due(owner.context.clock.monotonic_ms(), connections);
         self.core.owner.tick()?;
         self.core.tick();
         self.core.observer().tick();

@@ -1,5 +1,8 @@
 //! Decides on one core which commands `client_limits` slows or refuses. `haypile_base::meter` does the sums.
+//! A command that has to wait stays in its connection's input.
 
+use super::connection::{Connection, Connections};
+use crate::request::Run;
 use crate::request::session::{Limited, Session};
 use crate::request::transaction::Transaction;
 use haypile_base::config::Config;
@@ -9,9 +12,27 @@ use haypile_base::limits::clients::RECHECK_MS;
 use haypile_base::meter::{self, Account, Meter};
 use haypile_base::resp::args::Args;
 use haypile_base::slot::TableId;
+use haypile_commands::command::flag;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const SENTINELS_CHANNEL: &[u8] = b"__sentinel__:hello";
+
+/// Only commands on data count. So nodes can always reach each other, and an administrator can log in and lift a limit.
+fn counts(run: Run, args: &Args<'_>) -> bool {
+    let spec = run.spec();
+    // Other nodes send these as ordinary clients. A sentinel's PING would wait behind its greeting, and it would fail over.
+    let is_of_node = match spec.name {
+        "slotsrestore" | "slotsrestore-async" => true,
+        "publish" => args.len() == 3 && args.get(1) == SENTINELS_CHANNEL,
+        "subscribe" => args.len() == 2 && args.get(1) == SENTINELS_CHANNEL,
+        _ => false,
+    };
+    let is_on_data = matches!(run, Run::Keys(_))
+        || spec.has(flag::WRITE | flag::READONLY | flag::RUNS_SCRIPT | flag::PUBSUB);
+    is_on_data && !is_of_node && !spec.has(flag::ADMIN) && !spec.name.ends_with("unsubscribe")
+}
 
 pub(crate) enum Decision {
     Run,
@@ -44,6 +65,17 @@ impl Limiter {
         }
     }
 
+    /// As `configure`, while there are connections.
+    pub fn reconfigure(&mut self, config: &Config, connections: &mut Connections) {
+        let was_on = self.is_on;
+        self.configure(config);
+        if was_on && !self.is_on {
+            for index in connections.select(|_| true) {
+                connections[index].session.limited = None;
+            }
+        }
+    }
+
     fn meters(&self, session: &Session) -> [Option<&Arc<Meter>>; 2] {
         // A forwarded command was charged at the node of its client.
         match session.is_forwarded || session.is_own || session.is_primary {
@@ -59,13 +91,12 @@ impl Limiter {
     }
 
     /// Decides whether a command runs, waits or is refused. A waiting command comes here again, but is charged once.
-    pub fn decide(
-        &mut self,
-        conn: u64,
-        session: &mut Session,
-        args: &Args<'_>,
-        monotonic_ms: u64,
-    ) -> Decision {
+    #[cold]
+    pub fn decide(&mut self, of: &mut Connection, run: Run, args: &Args<'_>, monotonic_ms: u64) -> Decision {
+        if !counts(run, args) {
+            return Decision::Run;
+        }
+        let (conn, session) = (of.id, &mut of.session);
         if let Some(limited) = &session.limited {
             self.waiting.remove(&(limited.due_ms, conn));
         }
@@ -106,9 +137,25 @@ impl Limiter {
         !self.waiting.is_empty()
     }
 
-    pub fn next_due(&mut self, monotonic_ms: u64) -> Option<u64> {
-        self.waiting.first().filter(|(due_ms, _)| *due_ms <= monotonic_ms)?;
-        self.waiting.pop_first().map(|(_, conn)| conn)
+    pub fn retry_due(&mut self, monotonic_ms: u64, connections: &mut Connections) {
+        while let Some((_, conn)) =
+            self.waiting.first().copied().filter(|(due_ms, _)| *due_ms <= monotonic_ms)
+        {
+            self.waiting.pop_first();
+            connections.retry(conn);
+        }
+    }
+}
+
+/// Charges the bytes of replies to the connection's limits. Refusals, replies to commands that do not count, and the
+/// output of subscribers and MONITOR are free: delaying commands would not slow them, so the debt could grow for ever.
+#[cold]
+pub(crate) fn charge_replies(Connection { session, pending, .. }: &mut Connection, bytes: usize) {
+    let Some(limited) = session.limited.as_mut().filter(|limited| limited.awaits_reply) else { return };
+    limited.awaits_reply =
+        !pending.is_empty() || !pending.out.is_empty() || session.transaction.is_admitted();
+    if !session.monitoring && !session.subscriptions.any() {
+        limited.accounts.iter().flatten().for_each(|account| account.charge_replies(bytes as u64));
     }
 }
 

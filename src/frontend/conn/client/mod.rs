@@ -1,7 +1,7 @@
 //! The connections of clients, and what they may use.
 //!
 //! - `connection`, `input`, `pending`, `timer`, `log_waits`, `encrypted`: one connection, and the order of its replies.
-//! - `backpressure`, `memory`, `limiter`, `limited`, `protocol`, `reserve`: what a client may use.
+//! - `backpressure`, `memory`, `limiter`, `protocol`, `reserve`: what a client may use.
 //! - `affinity`: the core that suits it. `list`, `counts`: what CLIENT LIST and INFO show of it.
 
 pub(crate) mod affinity;
@@ -10,7 +10,6 @@ pub(crate) mod connection;
 pub(crate) mod counts;
 pub(crate) mod encrypted;
 pub(crate) mod input;
-pub(crate) mod limited;
 pub(crate) mod limiter;
 pub(crate) mod list;
 pub(crate) mod log_waits;

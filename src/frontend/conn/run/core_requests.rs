@@ -2,7 +2,7 @@
 
 use crate::admin::config;
 use crate::conn::client::connection::Connections;
-use crate::conn::client::{counts, limited, list};
+use crate::conn::client::{counts, list};
 use crate::conn::core::Core;
 use crate::conn::distributed::events::recover;
 use crate::conn::state::holding::{Holder, Holding, Pause};
@@ -159,7 +159,7 @@ fn configure(core: &mut Core) {
         core.post.send(core.node.replication_lane(), Message::Configured(config.clone()));
     }
     core.node.config = config;
-    limited::configure(&mut core.holding.limiter, &mut core.connections, &core.node.newest_config());
+    core.holding.limiter.reconfigure(&core.node.newest_config(), &mut core.connections);
     take_users(core, 0);
 }
 

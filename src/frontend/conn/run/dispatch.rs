@@ -10,7 +10,7 @@ use crate::admission;
 use crate::conn::client::connection::{ConnIndex, Connection, Flow, Starved};
 use crate::conn::client::limiter::Decision;
 use crate::conn::client::pending::{LogWait, ReplyOptions, ReplyTicket};
-use crate::conn::client::{backpressure, counts, limited, protocol, reserve};
+use crate::conn::client::{backpressure, counts, protocol, reserve};
 use crate::conn::core::Core;
 use crate::conn::forward::routing::note_refused;
 use crate::conn::forward::spread;
@@ -123,11 +123,10 @@ impl Core {
         if connection.leaving || connection.starved.is_some() {
             return;
         }
+        connection.blocked = false;
         if connection.input.is_empty() || connection.closing {
-            connection.blocked = false;
             return;
         }
-        connection.blocked = false;
         let mut input = std::mem::take(&mut connection.input);
         let (used, large) = self.run_commands(index, &input);
         if let Some(large) = large {
@@ -278,8 +277,8 @@ impl Core {
         if missing_tables::find(&self.node, session, Run::Keys(command), args).is_some() {
             return Ok(None);
         }
-        let (limiter, connection) = (&mut self.holding.limiter, &mut self.connections[index]);
-        match limited::decide(limiter, connection, Run::Keys(command), args, &self.owner.context.clock) {
+        let (connection, now_ms) = (&mut self.connections[index], self.owner.context.clock.monotonic_ms());
+        match self.holding.limiter.decide(connection, Run::Keys(command), args, now_ms) {
             Decision::Run => {}
             Decision::Wait => return Err(Flow::Blocked),
             Decision::Refuse => return Ok(None),
@@ -289,10 +288,8 @@ impl Core {
         if waits || self.holds_back(index, &command.spec) {
             return Err(Flow::Blocked);
         }
-        if !self.coordination.admits_large_command(self.connections[index].id) {
-            return Err(Flow::Blocked);
-        }
-        Ok(Some(command))
+        let is_admitted = self.coordination.admits_large_command(self.connections[index].id);
+        if is_admitted { Ok(Some(command)) } else { Err(Flow::Blocked) }
     }
 
     fn begin_large_command(&mut self, index: ConnIndex, large: LargeCommand, bytes: Bytes) {
@@ -493,10 +490,9 @@ impl Core {
             Verdict::Distribute => {
                 let (may_wait, call) = (call.command.may_wait(&call.args), call.to_owned());
                 let ticket = self.wait_for_call(index, &call, Stage::Hop);
-                if may_wait {
-                    self.begin_waiting(ticket, call)
-                } else {
-                    distribute::start(self, ticket, call)
+                match may_wait {
+                    true => self.begin_waiting(ticket, call),
+                    false => distribute::start(self, ticket, call),
                 }
                 Some(Flow::Next)
             }
@@ -684,8 +680,18 @@ fn stopped_early(core: &mut Core, index: ConnIndex, gate: Gate, run: Run, args: 
     if let Some(table) = missing_tables::find(&core.node, &core.connections[index].session, run, args) {
         return Some(missing_tables::stop(core, index, table, run, args));
     }
-    let Core { holding, connections, owner, timing, .. } = core;
-    let counted = (owner, &mut timing.commands);
-    gate.is_limited
-        .then(|| limited::stopped(&mut holding.limiter, &mut connections[index], (run, args), counted))?
+    if !gate.is_limited {
+        return None;
+    }
+    let connection = &mut core.connections[index];
+    match core.holding.limiter.decide(connection, run, args, core.owner.context.clock.monotonic_ms()) {
+        Decision::Run => None,
+        Decision::Wait => Some(Flow::Blocked),
+        Decision::Refuse => {
+            let (error, closes) = connection.session.limited.as_mut()?.refusal.take()?;
+            core.owner.end_batches();
+            core.refuse(index, error, Some(run.spec().called(args)));
+            Some(if closes { Flow::Ends } else { Flow::Next })
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use super::{Serving, departure};
 use crate::conn::client::connection::{ConnIndex, WaitsFor};
 use crate::conn::client::pending::{LogWait, Out};
-use crate::conn::client::{backpressure, encrypted, limited};
+use crate::conn::client::{backpressure, encrypted, limiter};
 use crate::conn::core::Core;
 use haypile_base::error::ClientError;
 
@@ -109,7 +109,7 @@ impl Serving {
         }
         context.stats.sends += 1;
         if connection.session.limited.is_some() {
-            limited::charge_replies(connection, bytes.len());
+            limiter::charge_replies(connection, bytes.len());
         }
         connection.sending_bytes = bytes.capacity();
         ring.send(connection.socket, bytes)?;
