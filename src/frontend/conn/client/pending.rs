@@ -343,12 +343,8 @@ impl Pending {
 
     /// The timer of WAIT or WAITAOF, if their reply is the next.
     fn replica_wait(&self) -> Option<&CommandTimer> {
-        match self.entries.front() {
-            Some(ReplyEntry::Waiting(_, timer)) => {
-                Some(&**timer).filter(|of| matches!(of.name(), "wait" | "waitaof" | "haypile-wait"))
-            }
-            _ => None,
-        }
+        let (_, timer) = self.oldest()?;
+        matches!(timer.name(), "wait" | "waitaof" | "haypile-wait").then_some(timer)
     }
 
     /// Whether the next reply is that of WAIT or WAITAOF, which may never come.
@@ -395,8 +391,7 @@ impl Pending {
     pub fn discard(&mut self) {
         // Free the long values here, not on the reaper thread, which may not keep up if many clients are disconnected.
         self.out.front.clear();
-        self.out = Out::default();
-        self.out.broken = true;
+        self.out = Out::broken();
     }
 
     /// The number of commands that are not answered yet.

@@ -1,6 +1,6 @@
 //! What a core keeps for its clients only in a cluster, beside distributed transactions.
 
-use super::replica_waits::ReplicaWaits;
+use super::replica_waits::ReplicaWait;
 use super::watches::Watches;
 use crate::conn::pubsub::tracking::TrackingAtNodes;
 use haypile_base::error::ClientError;
@@ -12,7 +12,8 @@ use rustc_hash::FxHashMap;
 pub(crate) struct ClusterState {
     pub tracking: TrackingAtNodes,
     pub watches: Watches,
-    pub replica_waits: ReplicaWaits,
+    /// By connection.
+    pub replica_waits: FxHashMap<u64, ReplicaWait>,
     pub new_tables: FxHashMap<TableId, TableRequest>,
     /// By connection.
     pub table_searches: FxHashMap<u64, TableSearch>,

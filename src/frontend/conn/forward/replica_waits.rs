@@ -8,7 +8,6 @@ use haypile_base::resp::reply::Reply;
 use haypile_base::slot::TableId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::set::SlotSet;
-use rustc_hash::FxHashMap;
 use std::sync::Arc;
 
 /// A primary, and the slots of one table that a client has written there.
@@ -24,9 +23,6 @@ pub(crate) struct ReplicaWait {
     /// The lowest numbers in the replies so far: one for WAIT, two for WAITAOF.
     pub lowest: [i64; 2],
 }
-
-/// By connection id.
-pub(crate) type ReplicaWaits = FxHashMap<u64, ReplicaWait>;
 
 impl ReplicaWait {
     /// Takes a primary's reply. `None`: it has no counts, but an error.

@@ -12,6 +12,7 @@ use crate::conn::core::Core;
 use crate::conn::forward::work::{ForwardedWork, Takes};
 use crate::conn::state::awaited::AwaitedWrite;
 use crate::conn::state::waits::{Phase, Wait, moves};
+use crate::conn::tasks::Mailbox;
 use crate::request::Run;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
@@ -186,8 +187,8 @@ impl Core {
             let wait = &self.waits.by_conn[&conn];
             let key = |at: &usize| (wait.call.table, Bytes::copy_from_slice(wait.call.call().args.get(*at)));
             let (ticket, keys, awaited) = (wait.ticket, wait.keys.iter().map(key).collect(), wait.awaited());
-            let at_nodes = blocking_at_nodes::register(&mut self.tasks, ticket, keys, awaited);
-            self.waits.of(conn).at_nodes = Some(at_nodes);
+            let at_nodes = self.waits.of(conn).at_nodes.insert(Mailbox::default()).clone();
+            self.tasks.spawn(blocking_at_nodes::wait(ticket, keys, awaited, at_nodes));
             return 1;
         }
         let wait = self.waits.of(conn);
@@ -455,11 +456,10 @@ impl Core {
         let of_client = self.connections.iter().find(|(_, connection)| connection.session.id == client);
         let Some((_, connection)) = of_client else { return false };
         let conn = connection.id;
-        if let Some(of) = connection.forwarded.iter().find(|of| of.waits && connection.pending.awaits(of.seq))
-        {
+        if let Some(link) = connection.blocking_link() {
             // A WAIT must not block at the next primary.
             self.cluster.replica_waits.entry(conn).and_modify(|wait| wait.wanted = wait.wanted.at_once());
-            return self.forwarding.unblock(of.link, error.is_some(), &self.node.config, &mut self.post);
+            return self.forwarding.unblock(link, error.is_some(), &self.node.config, &mut self.post);
         }
         if connection.pending.is_blocked() {
             self.stop_awaiting_replicas(client, error);

@@ -5,7 +5,7 @@
 use crate::conn::client::pending::ReplyTicket;
 use crate::conn::distributed::scope;
 use crate::conn::scope::{now_ms, sleep, until, with_core};
-use crate::conn::tasks::{Mailbox, Tasks, unless};
+use crate::conn::tasks::{Mailbox, unless};
 use crate::conn::transactions::links::Remote;
 use crate::conn::transactions::messages::{Key, Request};
 use haypile_base::limits::distributed::SILENCE_MS;
@@ -20,19 +20,8 @@ const RETRY_MS: u64 = 100;
 
 /// Registers a command with the primaries of its keys, and confirms that once with `Waiting::Known`. In wake-ups, a
 /// node's index stands for a shard. When the command finds nothing after a node's wake-up, the caller sends that index
-/// to the returned mailbox. Closing the mailbox ends the registration.
-pub(crate) fn register(
-    tasks: &mut Tasks,
-    ticket: ReplyTicket,
-    keys: Vec<Key>,
-    awaited: Awaited,
-) -> Mailbox<ShardId> {
-    let found_nothing = Mailbox::default();
-    tasks.spawn(wait(ticket, keys, awaited, found_nothing.clone()));
-    found_nothing
-}
-
-async fn wait(
+/// to `found_nothing`. Closing that mailbox ends the registration.
+pub(super) async fn wait(
     ticket: ReplyTicket,
     keys: Vec<Key>,
     Awaited { kind, group, .. }: Awaited,

@@ -215,22 +215,21 @@ impl Core {
     /// CLIENT PAUSE, or with None CLIENT UNPAUSE.
     pub fn pause(&mut self, pause: Option<Pause>) {
         self.end_pause(self.owner.context.clock.monotonic_ms());
-        match pause {
-            Some(pause) => self.holding.pause(pause),
-            None => self.holding.unpause(),
-        }
-        self.owner.context.paused_writes = pause.is_some();
-        if pause.is_none() {
-            self.release_held();
-        }
+        let Some(pause) = pause else { return self.unpause() };
+        self.holding.pause(pause);
+        self.owner.context.paused_writes = true;
+    }
+
+    fn unpause(&mut self) {
+        self.holding.unpause();
+        self.owner.context.paused_writes = false;
+        self.release_held();
     }
 
     /// Ends a pause that has timed out.
     fn end_pause(&mut self, monotonic_ms: u64) {
         if self.holding.is_over(monotonic_ms) {
-            self.holding.unpause();
-            self.owner.context.paused_writes = false;
-            self.release_held();
+            self.unpause();
         }
     }
 
