@@ -110,36 +110,25 @@
 //! ## A command for another node
 //!
 //! With `slot_forward`, the verdict on a command's slots (`engine/routing/access.rs`) may be that another
-//! node has to run it. Most such commands have one key. Those of one client for one node are forwarded in a
-//! batch, as the client's own bytes (`conn/forward/batch.rs`). Each has its entry among the client's replies,
-//! but they share one timer. Other commands, and those of a batch that have to be retried, are forwarded
-//! singly:
+//! node has to run it. Most such commands have one key, and leave in a batch (`conn/forward/batch.rs`). The
+//! others are forwarded singly:
 //!
 //! 1. `forward` in `conn/forward/forwarder.rs` reserves the entry for the reply and gives the command to
 //!    `Forwarding` (`conn/forward/links.rs`), which chooses a link to that node. A link is an ordinary
-//!    connection, opened by the replication thread. What the core forwards in one turn leaves together on one
-//!    link. A command that may take long gets a dedicated link.
+//!    connection, opened by the replication thread.
 //! 2. The other node takes the core for a client. It does not know the client's user, so the rights are
 //!    checked before forwarding. Only a script is sent together with them (HAYPILE-SCRIPT).
 //! 3. If the other node does not have the slot, it answers MOVED. The command is then sent to the node named,
-//!    or runs here if the slot has come here meanwhile. A command is retried only when everything that its
-//!    client has sent before is answered (`conn/forward/retries.rs`).
+//!    or runs here if the slot has come here meanwhile (`conn/forward/retries.rs`).
 //! 4. If the other node is in a cluster and cannot serve the slot just now, it refuses everything on this
 //!    link until a *fence* arrives. The core sends the fence ahead of its retries, so that no command
 //!    overtakes another. In a cluster or not, the other node also waits for a fence when it gains slots after
 //!    it has refused a command.
 //!
-//! In a cluster, the map says where the slots are. A command whose keys are on several nodes, or one about
-//! all keys, is sent to each node that has some of them (`conn/forward/multi_node.rs`), and
-//! `conn/forward/spread.rs` merges the replies. For a command about all keys, each node says for which slots
-//! it has answered. If slots have changed their primary meanwhile, and were left out or counted twice, all
-//! nodes start again. SCAN goes from slot to slot, and each page is read by the primary of its first slot.
-//!
-//! Of a transaction only the block is forwarded (`conn/forward/blocks.rs`); the commands about the connection
-//! run here. In a cluster, WATCH is forwarded on a link that the client keeps, and EXEC follows on that link
-//! (`conn/forward/watching.rs`). A script that names no key goes to the primary of its table, if that has only
-//! one (`table_verdict` in `conn/forward/routing.rs`). WAIT asks each primary that has run writes of the
-//! client (`conn/forward/waiting.rs`).
+//! In a cluster, the map says where the slots are. `conn/forward/mod.rs` lists the files for commands that several
+//! nodes run, and for transactions, WATCH and WAIT. SCAN goes from slot to slot, and each page is read by the primary of
+//! its first slot. A script that names no key goes to the primary of its table, if that has only one (`table_verdict` in
+//! `conn/forward/routing.rs`).
 //!
 //! ## A cluster client
 //!
@@ -209,8 +198,8 @@
 //! (`Owner::turn_away`).
 //!
 //! In a cluster, SCRIPT LOAD and the other commands that change scripts, functions or users go to the
-//! replication thread, which changes them on all nodes (`admin/shared.rs`). A command that names a script
-//! which this node lacks first waits while the other nodes are asked for it (`conn/run/missing_scripts.rs`).
+//! replication thread, which changes them on all nodes (`admin/shared.rs`). For a script that this node lacks,
+//! see `conn/run/missing_scripts.rs`.
 //!
 //! ## A blocked client
 //!
@@ -242,10 +231,8 @@
 //! once the effects are part of the turn (`engine/scheduler/keyspace_events.rs`). They are published when the
 //! effects are acknowledgeable.
 //!
-//! In a cluster, each core that has subscribers reports them to every other node, on a link of its own
-//! (`conn/pubsub/reports.rs`). SUBSCRIBE is answered when the nodes have confirmed. So PUBSUB, and PUBLISH in
-//! a program, count the whole cluster without asking anybody (`commands/pubsub/other_nodes.rs`). The same links
-//! bring the keyspace events that match the reported names (`conn/pubsub/listeners.rs`).
+//! In a cluster, the cores report their subscribers to the other nodes (`conn/pubsub/reports.rs`). So PUBSUB, and
+//! PUBLISH in a program, count the whole cluster without asking anybody (`commands/pubsub/other_nodes.rs`).
 //!
 //! # Invariants
 //!
