@@ -3,7 +3,6 @@
 
 use crate::cluster::Cluster;
 use crate::cluster_backup::ClusterBackups;
-use crate::codis::context::CodisContext;
 use crate::codis::sent;
 use crate::codis::state::Codis;
 use crate::common::cores::Cores;
@@ -48,7 +47,7 @@ pub struct Hub {
     /// None if this node is in no cluster.
     pub cluster: Option<Rc<Cluster>>,
     pub cluster_backups: Option<ClusterBackups>,
-    pub codis: Rc<CodisContext>,
+    pub codis: Codis,
     pub redis_backlogs: Rc<Backlogs>,
     /// Backups.
     pub saves: Arc<Saves>,
@@ -98,15 +97,7 @@ impl Hub {
             roles: roles.clone(),
             moves: moves.clone(),
         });
-        let codis = Rc::new(CodisContext {
-            cores: cores.clone(),
-            replicas: replicas.clone(),
-            upstream: upstream.clone(),
-            failover: failover.clone(),
-            moves: moves.clone(),
-            orders: orders.clone(),
-            tables: Codis::default(),
-        });
+        let codis = Codis::new(orders.clone());
         Hub {
             cluster_backups: cluster
                 .clone()

@@ -201,7 +201,7 @@ impl Hub {
                 registry.resign();
             }
             self.moves.cancel();
-            self.codis.tables.cancel();
+            self.codis.cancel();
             self.upstream.end();
             if let Some(roles) = &self.roles {
                 roles.end();

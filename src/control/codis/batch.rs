@@ -8,8 +8,8 @@
 //! The outcome of a deletion must be known before the keys are read again. Otherwise a key that has moved
 //! would look like one that a client has deleted, and its only remaining copy would be removed.
 
-use super::context::CodisContext;
 use super::messages::{self, Message, Parts};
+use super::state::TableMoves;
 use super::target::{MoveError, Target, has_synced};
 use bytes::Bytes;
 use haypile_base::limits;
@@ -17,20 +17,18 @@ use haypile_base::{invariant, sometimes};
 use haypile_commands::types::dump::{self, HashField};
 use haypile_engine::scheduler::messages::KeyMove;
 use haypile_io::peer::client::{Client, Value};
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// How often a key that clients keep writing to is copied before their writes are held.
 const TRIES: u32 = 3;
 
 pub struct Batch<'m> {
-    pub context: &'m CodisContext,
+    pub of: &'m TableMoves,
     /// A client connection to this node, with the keys' database selected.
     pub here: &'m mut Client<UnixStream>,
     pub there: &'m mut Target,
@@ -39,10 +37,6 @@ pub struct Batch<'m> {
     pub unsettled: &'m mut BTreeSet<Bytes>,
     /// See `MoveState::unsynced`.
     pub unsynced: &'m mut bool,
-    pub holds_writes: &'m Cell<bool>,
-    /// Locked while this node deletes keys. Cancelling a move takes this lock first, so it never interrupts a
-    /// deletion.
-    pub deletes: &'m Mutex<()>,
 }
 
 /// How many bytes of values are read together. No replies are read while the commands are sent, and with too
@@ -98,14 +92,14 @@ impl Batch<'_> {
 
     /// Like `attempt`, while the writes of all clients are held.
     async fn attempt_alone(&mut self, names: &[Bytes]) -> Result<u64, MoveError> {
-        let (context, holds_writes) = (self.context, self.holds_writes);
-        if context.failover.is_under_way() {
+        let of = self.of;
+        if of.orders.failover.is_under_way() {
             return Err(MoveError::Here("this node is failing over".into()));
         }
-        invariant!(!holds_writes.get(), "each hold of the writes is released once");
+        invariant!(!of.holds_writes.get(), "each hold of the writes is released once");
         // With this flag set, the caller releases the writes even if this future is cancelled.
-        holds_writes.set(true);
-        context.cores.hold_writes(true).await;
+        of.holds_writes.set(true);
+        of.cores.hold_writes(true).await;
         let (began, wait) = (Instant::now(), self.plan.timeout.min(HOLD_MAX));
         let mut alone = pin!(async {
             // Commands that had begun may still write.
@@ -119,7 +113,7 @@ impl Batch<'_> {
             }
         });
         let in_time = timeout(wait, &mut alone).await;
-        release_writes(context, holds_writes).await;
+        release_writes(of).await;
         match in_time {
             Ok(done) => done,
             // The key's deletion may be under way, so the attempt must finish.
@@ -177,8 +171,7 @@ impl Batch<'_> {
             return Ok(Some(0));
         }
         self.there.is_durable().await?;
-        let deletes = self.deletes;
-        let _deletes = deletes.lock().await;
+        let _deletes = self.of.deletes.lock().await;
         let deleted = self.delete(&present).await;
         // If the outcome is unknown, the keys may be gone here, and their copies must be kept.
         if matches!(deleted, Ok(Value::Array(_)) | Err(_)) {
@@ -189,7 +182,7 @@ impl Batch<'_> {
             Value::Nil => Ok(None),
             Value::Array(_) => {
                 sometimes!(MovedKeysDeleted);
-                sync_deletions(self.context, self.here, self.plan.timeout).await?;
+                sync_deletions(self.of, self.here, self.plan.timeout).await?;
                 *self.unsynced = false;
                 Ok(Some(present.len() as u64 - 1))
             }
@@ -205,7 +198,7 @@ impl Batch<'_> {
         );
         invariant!(self.there.is_idle() && !self.there.lacks_parts, "the target has all parts of the keys");
         invariant!(!self.there.has_unsynced, "the target has synced keys before they are deleted here");
-        invariant!(self.deletes.try_lock().is_err(), "a cancellation cannot interrupt a deletion");
+        invariant!(self.of.deletes.try_lock().is_err(), "a cancellation cannot interrupt a deletion");
         self.here.add(&["MULTI"]);
         self.here.add(command);
         self.here.add(&["EXEC"]);
@@ -348,11 +341,11 @@ impl Batch<'_> {
 
 /// Waits until the deletions are on this node's disk, and on that of one replica if there is any.
 pub async fn sync_deletions(
-    context: &CodisContext,
+    of: &TableMoves,
     here: &mut Client<UnixStream>,
     answer_wait: Duration,
 ) -> Result<(), MoveError> {
-    let replicas = i64::from(context.replicas.nodes().iter().any(|of| of.facts.online));
+    let replicas = i64::from(of.orders.replicas.nodes().iter().any(|replica| replica.facts.online));
     let words = ["WAITAOF".into(), "1".into(), replicas.to_string(), answer_wait.as_millis().to_string()];
     match must(here.ask(&words).await?)? {
         Value::Array(counts) if has_synced(&counts, replicas) => Ok(()),
@@ -361,9 +354,9 @@ pub async fn sync_deletions(
 }
 
 /// Lets clients write again, if they are held for this move.
-pub async fn release_writes(context: &CodisContext, holds_writes: &Cell<bool>) {
-    if holds_writes.take() {
-        context.cores.hold_writes(false).await;
+pub async fn release_writes(of: &TableMoves) {
+    if of.holds_writes.take() {
+        of.cores.hold_writes(false).await;
     }
 }
 

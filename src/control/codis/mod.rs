@@ -16,7 +16,6 @@
 //! proxy's commands delete no key of a moving slot.
 
 mod batch;
-pub(crate) mod context;
 mod messages;
 mod own_keys;
 pub mod sent;
@@ -24,8 +23,7 @@ mod slot_move;
 pub(crate) mod state;
 mod target;
 
-use self::context::CodisContext;
-use crate::common::connections::{connect_here, next_client_id};
+use crate::common::connections::connect_here;
 use batch::{Batch, release_writes};
 use bytes::Bytes;
 use haypile_base::clock::steady_ms;
@@ -43,7 +41,7 @@ use haypile_io::peer::is_own_address;
 use haypile_storage::store::tx::KeyMigration;
 use own_keys::{names, size_of, some_of_slot, tagged, with_siblings};
 use rustc_hash::FxHashSet;
-use state::{Connected, MoveState, TableMoves, UnderWay};
+use state::{Codis, Connected, MoveState, TableMoves, UnderWay};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -73,44 +71,42 @@ const TAG_IS_LEFT: ClientError = ClientError::fixed("ERR not all keys of the tag
 
 const BUSY: ClientError = ClientError::fixed("ERR the specified DB is being migrated");
 
-pub(crate) async fn run(context: &Rc<CodisContext>, table: TableId, ask: CodisRequest) -> Reply {
-    if context.moves.are_between_shards() {
+pub(crate) async fn run(codis: &Codis, table: TableId, ask: CodisRequest) -> Reply {
+    if codis.orders.moves.are_between_shards() {
         // Keys would be missing, or counted twice.
         return Reply::Error(ClientError::fixed(
             "ERR slots are moving between the shards of this node, retry later",
         ));
     }
-    let of = context.tables.of(table, || next_client_id(&context.cores.shared));
+    let of = codis.of(table);
     match ask {
-        CodisRequest::Move(plan) => of.run_move(context, plan).await,
+        CodisRequest::Move(plan) => of.run_move(plan).await,
         CodisRequest::Dump { keys, with_tags, timeout, bulks_max } => {
-            of.dump(context, keys, with_tags, timeout, bulks_max).await.unwrap_or_else(failed)
+            of.dump(keys, with_tags, timeout, bulks_max).await.unwrap_or_else(failed)
         }
         CodisRequest::Delete { slots, numbers_only } => {
-            of.delete(context, &slots, numbers_only).await.unwrap_or_else(failed)
+            of.delete(&slots, numbers_only).await.unwrap_or_else(failed)
         }
         CodisRequest::Fence => of.fence().await,
-        CodisRequest::Cancel => of.cancel(context).await,
+        CodisRequest::Cancel => of.cancel().await,
         CodisRequest::Status => of.status(),
     }
 }
 
 /// After a start, begins to find out which keys have copies on another node. Until that is known, any key may
 /// have one.
-pub(crate) fn recall(context: &Rc<CodisContext>) {
+pub(crate) fn recall(codis: &Codis) {
     let begin = |table| {
-        let (context, of) =
-            (context.clone(), context.tables.of(table, || next_client_id(&context.cores.shared)));
-        tokio::task::spawn_local(async move { of.recall(&context).await })
+        let of = codis.of(table);
+        tokio::task::spawn_local(async move { of.recall().await })
     };
-    let published = context.cores.published.clone();
+    let (cores, published) = (&codis.orders.cores, codis.orders.cores.published.clone());
     let give_up = move |published: &Published, error: &dyn Display| {
         tracing::error!(%error, "it is unknown which keys have old copies on another node");
         // This node now knows as little about sent keys as a promoted replica does.
         published.note_promotion();
     };
-    let tables =
-        sent::find_tables(&context.cores.node.data_dir).inspect_err(|error| give_up(&published, error));
+    let tables = sent::find_tables(&cores.node.data_dir).inspect_err(|error| give_up(&published, error));
     let tasks: Vec<_> = tables.unwrap_or_default().into_iter().map(begin).collect();
     tokio::task::spawn_local(async move {
         for task in tasks {
@@ -127,11 +123,11 @@ fn failed(error: MoveError) -> Reply {
 }
 
 impl TableMoves {
-    async fn run_move(self: &Rc<Self>, context: &Rc<CodisContext>, plan: KeyMove) -> Reply {
-        if is_own_address(&context.cores.config(), &plan.to) {
+    async fn run_move(self: &Rc<Self>, plan: KeyMove) -> Reply {
+        if is_own_address(&self.cores.config(), &plan.to) {
             return Reply::Error(ClientError::fixed("ERR the target is this node itself"));
         }
-        match self.needs_no_turn(context, &plan).await {
+        match self.needs_no_turn(&plan).await {
             Ok(true) => return Reply::Int(0),
             Ok(false) => {}
             Err(error) => return Reply::Error(error.client_error(plan.waits, &plan.to)),
@@ -146,7 +142,7 @@ impl TableMoves {
             };
             let Some(mut state) = turn else { break Err(BUSY) };
             // The lock is released after each step, so that other moves can run in between.
-            match self.step_or_retry(context, &mut state, &plan, &mut cancelled).await {
+            match self.step_or_retry(&mut state, &plan, &mut cancelled).await {
                 Err(error) => break Err(error),
                 Ok(step) => {
                     moved += step.moved;
@@ -182,25 +178,20 @@ impl TableMoves {
 
     /// A quick check that there is nothing to move, without the lock. With the dashboard's method `sync`,
     /// proxies ask to move the key of every request, and most of these keys moved long ago.
-    async fn needs_no_turn(&self, context: &CodisContext, plan: &KeyMove) -> Result<bool, MoveError> {
+    async fn needs_no_turn(&self, plan: &KeyMove) -> Result<bool, MoveError> {
         let KeysToMove::Keys(names) = &plan.what else { return Ok(false) };
         // Others with the same tag may be here.
         let has_tags = plan.with_tags && names.iter().any(|name| tag_of(name).is_some());
-        if has_tags || context.cores.node.assigned().is_some() {
+        if has_tags || self.cores.node.assigned().is_some() {
             return Ok(false);
         }
-        self.have_moved(context, &mut MoveState::default(), names).await
+        self.have_moved(&mut MoveState::default(), names).await
     }
 
     /// Whether none of these keys is here or in transit. It asks in the same way as a proxy that uses the
     /// asynchronous method.
-    async fn have_moved(
-        &self,
-        context: &CodisContext,
-        state: &mut MoveState,
-        names: &[Bytes],
-    ) -> Result<bool, MoveError> {
-        let here = self.here(context, state).await?;
+    async fn have_moved(&self, state: &mut MoveState, names: &[Bytes]) -> Result<bool, MoveError> {
+        let here = self.here(state).await?;
         for name in names {
             let reply = here.ask(&[&b"SLOTSMGRT-EXEC-WRAPPER"[..], &name[..], b"EXISTS", &name[..]]).await?;
             if !matches!(reply, Value::Array(reply) if reply.first() == Some(&Value::Int(0))) {
@@ -213,16 +204,15 @@ impl TableMoves {
     /// The target may close a connection at any time, as it does when it is promoted. The step is then taken once more,
     /// on a new one. No message counts twice: each key is deleted there before it is sent.
     async fn step_or_retry(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
+        &self,
         state: &mut MoveState,
         plan: &KeyMove,
         cancelled: &mut watch::Receiver<u64>,
     ) -> Result<Step, ClientError> {
-        let mut done = self.step_or_end(context, state, plan, cancelled).await;
+        let mut done = self.step_or_end(state, plan, cancelled).await;
         if let Err(MoveError::Closed(error)) = &done {
             tracing::debug!(table = self.table.0, to = %plan.to, %error, "connecting again to move keys");
-            done = self.step_or_end(context, state, plan, cancelled).await;
+            done = self.step_or_end(state, plan, cancelled).await;
         }
         done.map_err(|error| {
             tracing::warn!(table = self.table.0, to = %plan.to, %error, "keys were not moved");
@@ -232,19 +222,18 @@ impl TableMoves {
 
     /// Moves some keys, unless that is cancelled.
     async fn step_or_end(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
+        &self,
         state: &mut MoveState,
         plan: &KeyMove,
         cancelled: &mut watch::Receiver<u64>,
     ) -> Result<Step, MoveError> {
-        if context.cores.published.is_replica() {
+        if self.cores.published.is_replica() {
             // This node became a replica while the move waited for the lock, so the keys are its primary's to
             // move.
             return Err(MoveError::IsReplica);
         }
         self.check(state);
-        if self.has_been_replica(context) {
+        if self.has_been_replica() {
             // The copies that this node had sent no longer matter.
             state.forget_copies();
         }
@@ -254,16 +243,16 @@ impl TableMoves {
             self.deletes.lock().await
         };
         let done = tokio::select! {
-            done = self.step_or_roll_back(context, state, plan) => done,
+            done = self.step_or_roll_back(state, plan) => done,
             _deletes = cancelled => Err(MoveError::Cancelled),
         };
-        release_writes(context, &self.holds_writes).await;
+        release_writes(self).await;
         if done.is_err() {
             // The connections may have unread replies, so drop them.
             (state.here, state.there, state.tags) = (None, None, None);
             self.connected.take();
         }
-        self.end_marks(context, state).await;
+        self.end_marks(state).await;
         self.under_way.take();
         invariant!(
             done.is_err() || !state.unsynced,
@@ -275,26 +264,21 @@ impl TableMoves {
 
     /// Tells the cores that no key is in transit any more. Keys stay marked if they have a copy on the
     /// target, or certainly have none.
-    async fn end_marks(&self, context: &CodisContext, state: &MoveState) {
+    async fn end_marks(&self, state: &MoveState) {
         if !state.unsynced {
             let copied = state.unsettled.iter().map(|name| (name.clone(), KeyMigration::Copied));
             let uncopied = state.uncopied.iter().map(|name| (name.clone(), KeyMigration::Uncopied));
             let known = Arc::new(uncopied.chain(copied).collect());
-            context.cores.ask_cores(CoreRequest::EndMove { client: self.watcher, known }).await;
+            self.cores.ask_cores(CoreRequest::EndMove { client: self.watcher, known }).await;
         }
     }
 
     /// Like `step`, but if it fails while the target is reachable, it deletes the copies there. One key may
     /// be unable ever to move, and clients must still be able to delete the others.
-    async fn step_or_roll_back(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
-        state: &mut MoveState,
-        plan: &KeyMove,
-    ) -> Result<Step, MoveError> {
-        let done = self.step(context, state, plan).await;
+    async fn step_or_roll_back(&self, state: &mut MoveState, plan: &KeyMove) -> Result<Step, MoveError> {
+        let done = self.step(state, plan).await;
         if let Err(MoveError::Here(_) | MoveError::Refused(_) | MoveError::Closed(_)) = &done {
-            let rolling_back = timeout(plan.timeout, self.roll_back(context, state, plan)).await;
+            let rolling_back = timeout(plan.timeout, self.roll_back(state, plan)).await;
             if let Err(error) = rolling_back.unwrap_or(Err(MoveError::Silent)) {
                 let (table, to) = (self.table.0, &plan.to);
                 tracing::warn!(table, %to, %error, "keys cannot be deleted through proxies: copies are left there");
@@ -305,40 +289,35 @@ impl TableMoves {
 
     /// Deletes the target's copies of keys in the slots of this move. This node owns those slots, since it
     /// was just asked to move them. For other slots that is not known.
-    async fn roll_back(
-        &self,
-        context: &CodisContext,
-        state: &mut MoveState,
-        plan: &KeyMove,
-    ) -> Result<(), MoveError> {
-        if state.unsynced || context.upstream.times() != self.times_replica.get() {
+    async fn roll_back(&self, state: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
+        if state.unsynced || self.orders.upstream.times() != self.times_replica.get() {
             // The target's copies may be the only ones.
             return Ok(());
         }
         let Some(mut there) = state.there.take() else { return Ok(()) };
         there.settle().await?;
         drop(there);
-        let slot_of = |name: &Bytes| context.cores.node.hash.slot_of(name);
+        let slot_of = |name: &Bytes| self.cores.node.hash.slot_of(name);
         let slots: BTreeSet<Slot> = match &plan.what {
             KeysToMove::Slot { slot, .. } => BTreeSet::from([*slot]),
             KeysToMove::Keys(names) => names.iter().map(slot_of).collect(),
         };
         let of_slots = state.unsettled.iter().filter(|name| slots.contains(&slot_of(name)));
         let mut copies: BTreeSet<Bytes> = of_slots.cloned().collect();
-        let was_promoted = context.cores.published.was_promoted();
+        let was_promoted = self.cores.published.was_promoted();
         if was_promoted {
             // The earlier primary may have sent any of them.
             let names =
                 self.under_way.borrow().as_ref().map_or_else(Vec::new, |under_way| under_way.keys.clone());
             // The old connection may have unread replies.
             state.here = None;
-            copies.extend(self.present(context, state, &names).await?);
+            copies.extend(self.present(state, &names).await?);
         }
         if copies.is_empty() {
             return Ok(());
         }
-        self.connect(context, state, plan).await?;
-        if context.cores.published.is_replica() || context.failover.is_under_way() {
+        self.connect(state, plan).await?;
+        if self.cores.published.is_replica() || self.orders.failover.is_under_way() {
             // The next primary may have moved them by now.
             return Ok(());
         }
@@ -355,33 +334,28 @@ impl TableMoves {
     /// After a start, finds the keys that have copies on another node: those that were sent last and are
     /// still here. It deletes no copy, because the slot may belong to the other node by now, unless this one
     /// is asked to move it.
-    async fn recall(&self, context: &CodisContext) -> Result<(), MoveError> {
-        let (dir, table, client) = (&context.cores.node.data_dir, self.table, self.watcher);
+    async fn recall(&self) -> Result<(), MoveError> {
+        let (dir, table, client) = (&self.cores.node.data_dir, self.table, self.watcher);
         let mut state = self.state.lock().await;
-        if context.upstream.times() > 0 {
+        if self.orders.upstream.times() > 0 {
             // This node has been a replica since, and its primary has moved the keys.
             return Ok(());
         }
         let (names, mut copied) = (Vec::from_iter(sent::read(dir, table).await?), BTreeSet::new());
         for some in names.chunks(limits::CODIS_BATCH_KEYS) {
-            copied.extend(self.present(context, &mut state, some).await?);
+            copied.extend(self.present(&mut state, some).await?);
         }
         let names = copied.iter().cloned().collect();
-        context.cores.ask_cores(CoreRequest::WatchKeys { client, table, names, moves: true }).await;
+        self.cores.ask_cores(CoreRequest::WatchKeys { client, table, names, moves: true }).await;
         state.unsettled = copied;
-        self.end_marks(context, &state).await;
+        self.end_marks(&state).await;
         Ok(())
     }
 
     /// Those of these keys that are here. Waits while this node is loading.
-    async fn present(
-        &self,
-        context: &CodisContext,
-        state: &mut MoveState,
-        names: &[Bytes],
-    ) -> Result<Vec<Bytes>, MoveError> {
+    async fn present(&self, state: &mut MoveState, names: &[Bytes]) -> Result<Vec<Bytes>, MoveError> {
         loop {
-            let here = self.here(context, state).await?;
+            let here = self.here(state).await?;
             names.iter().for_each(|name| here.add(&[&b"EXISTS"[..], &name[..]]));
             here.flush().await?;
             let mut found = Vec::new();
@@ -396,58 +370,48 @@ impl TableMoves {
         }
     }
 
-    async fn step(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
-        state: &mut MoveState,
-        plan: &KeyMove,
-    ) -> Result<Step, MoveError> {
-        if let Some((moved, left)) = self.move_slot(context, state, plan).await? {
+    async fn step(&self, state: &mut MoveState, plan: &KeyMove) -> Result<Step, MoveError> {
+        if let Some((moved, left)) = self.move_slot(state, plan).await? {
             return Ok(Step { moved, left, goes_on: false });
         }
-        self.connect(context, state, plan).await?;
+        self.connect(state, plan).await?;
         if state.unsynced {
-            batch::sync_deletions(context, self.here(context, state).await?, plan.timeout).await?;
+            batch::sync_deletions(self, self.here(state).await?, plan.timeout).await?;
             state.unsynced = false;
         }
         let (slot, count) = match &plan.what {
-            KeysToMove::Keys(names) => return self.move_these(context, state, plan, names, usize::MAX).await,
+            KeysToMove::Keys(names) => return self.move_these(state, plan, names, usize::MAX).await,
             KeysToMove::Slot { slot, count } => (*slot, *count),
         };
         // A haypile node accepts any number of keys, but a codis-server only as many as it was told to
         // expect.
         let many = plan.with_tags && state.there.as_ref().is_some_and(|there| there.is_haypile);
         let count = if many { limits::CODIS_BATCH_KEYS } else { count.min(limits::KEYS_IN_SLOT_MAX) };
-        let names = some_of_slot(context, self.table, state, slot, count, plan.with_tags).await?;
+        let names = some_of_slot(self, state, slot, count, plan.with_tags).await?;
         let (mut moved, mut left) = (0, 0);
         if !names.is_empty() {
-            moved = self.move_these(context, state, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
-            left = size_of(context, self.table, slot).await?;
+            moved = self.move_these(state, plan, &names, limits::CODIS_BATCH_KEYS).await?.moved;
+            left = size_of(self, slot).await?;
         }
         // Keys that were deleted here count as left until their copies are deleted, too.
-        let copies = state.unsettled.iter().filter(|name| context.cores.node.hash.slot_of(name) == slot);
+        let copies = state.unsettled.iter().filter(|name| self.cores.node.hash.slot_of(name) == slot);
         left = left.max(copies.count() as u64);
         if left == 0 && state.unsettled.is_empty() {
-            sent::remove(&context.cores.node.data_dir, self.table);
+            sent::remove(&self.cores.node.data_dir, self.table);
         }
         Ok(Step { moved, left, goes_on: many && left > 0 })
     }
 
     /// Whether this node has been a replica since the last call. Its primary may have moved keys that this
     /// node had begun to move.
-    fn has_been_replica(&self, context: &CodisContext) -> bool {
-        let times = context.upstream.times();
+    fn has_been_replica(&self) -> bool {
+        let times = self.orders.upstream.times();
         self.times_replica.replace(times) != times
     }
 
     /// Makes the connections that a move needs, or keeps them.
-    async fn connect(
-        &self,
-        context: &CodisContext,
-        state: &mut MoveState,
-        plan: &KeyMove,
-    ) -> Result<(), MoveError> {
-        let (config, own) = (context.cores.config(), &context.cores.node.run_id);
+    async fn connect(&self, state: &mut MoveState, plan: &KeyMove) -> Result<(), MoveError> {
+        let (config, own) = (self.cores.config(), &self.cores.node.run_id);
         // Check this even if there is a connection, since that was authenticated on behalf of another user.
         if !plan.may_log_in && target::password(&config).is_set() {
             return Err(MoveError::NotAllowed);
@@ -472,15 +436,11 @@ impl TableMoves {
     }
 
     /// A client connection to this node, with the database selected.
-    async fn here<'k>(
-        &self,
-        context: &CodisContext,
-        state: &'k mut MoveState,
-    ) -> Result<&'k mut Client<UnixStream>, MoveError> {
+    async fn here<'k>(&self, state: &'k mut MoveState) -> Result<&'k mut Client<UnixStream>, MoveError> {
         // This node closes the connection when it is idle, like that of any client.
         if state.here.as_ref().is_none_or(|(_, since)| since.elapsed() > LOCAL_CONNECTION_MAX_AGE) {
-            let (ours, theirs) = connect_here(&context.cores.shared, Session::of_this_node)?;
-            context.cores.give(CoreId(0), theirs);
+            let (ours, theirs) = connect_here(&self.cores.shared, Session::of_this_node)?;
+            self.cores.give(CoreId(0), theirs);
             let mut here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
             if self.table.0 > 0
                 && let Value::Error(why) = here.ask(&["SELECT", &self.table.0.to_string()]).await?
@@ -496,7 +456,6 @@ impl TableMoves {
     /// The result asks for another step if a tag may have more keys than fit into one group.
     async fn move_these(
         &self,
-        context: &CodisContext,
         state: &mut MoveState,
         plan: &KeyMove,
         names: &[Bytes],
@@ -506,7 +465,7 @@ impl TableMoves {
         let (mut all, mut goes_on) = (Vec::new(), false);
         for _ in 0..TAG_CHECKS {
             groups = match plan.with_tags {
-                true => with_siblings(context, self.table, state, names, enough).await?,
+                true => with_siblings(self, state, names, enough).await?,
                 false => names.iter().map(|name| vec![name.clone()]).collect(),
             };
             goes_on = groups.iter().any(|group| group.len() >= limits::KEYS_IN_SLOT_MAX);
@@ -515,15 +474,14 @@ impl TableMoves {
                 break;
             }
             let may_have_moved = known.is_empty() && matches!(plan.what, KeysToMove::Keys(_));
-            if may_have_moved && self.have_moved(context, state, &all).await? {
+            if may_have_moved && self.have_moved(state, &all).await? {
                 if let Some(tags) = &mut state.tags {
                     tags.remove(&all);
                 }
                 return Ok(Step { moved: 0, left: 0, goes_on });
             }
             let (client, table) = (self.watcher, self.table);
-            context
-                .cores
+            self.cores
                 .ask_cores(CoreRequest::WatchKeys { client, table, names: all.clone().into(), moves: true })
                 .await;
         }
@@ -536,15 +494,14 @@ impl TableMoves {
         // The others have been noted before.
         let new: Vec<Bytes> = all.iter().filter(|name| !state.unsettled.contains(*name)).cloned().collect();
         if !new.is_empty() {
-            sent::note(&context.cores.node.data_dir, self.table, &plan.to, &new, state.unsettled.is_empty())
+            sent::note(&self.cores.node.data_dir, self.table, &plan.to, &new, state.unsettled.is_empty())
                 .await;
         }
-        self.here(context, state).await?;
+        self.here(state).await?;
         let MoveState { here: Some((here, _)), there: Some(there), unsettled, unsynced, .. } = state else {
             unreachable!("both are connected")
         };
-        let (holds_writes, deletes) = (&self.holds_writes, &self.deletes);
-        let mut batch = Batch { context, here, there, plan, unsettled, unsynced, holds_writes, deletes };
+        let mut batch = Batch { of: self, here, there, plan, unsettled, unsynced };
         let moved = batch.run(groups).await?;
         invariant!(all.iter().all(|name| !state.unsettled.contains(name)), "no moved key can be rolled back");
         if let Some(tags) = &mut state.tags {
@@ -565,13 +522,13 @@ impl TableMoves {
         ended.await.unwrap_or(Reply::Silent)
     }
 
-    async fn cancel(&self, context: &CodisContext) -> Reply {
+    async fn cancel(&self) -> Reply {
         let had = self.connected.borrow().is_some() || self.under_way.borrow().is_some();
         self.cancelled.send_modify(|times| *times += 1);
         let mut state = self.state.lock().await;
         state.there = None;
         if state.slot_move.take().is_some() {
-            context.moves.cancel();
+            self.orders.moves.cancel();
         }
         self.connected.take();
         Reply::Int(i64::from(had))
@@ -599,7 +556,6 @@ impl TableMoves {
 
     async fn dump(
         &self,
-        context: &CodisContext,
         names: Vec<Bytes>,
         with_tags: bool,
         timeout: Duration,
@@ -610,14 +566,12 @@ impl TableMoves {
         for name in names {
             // Leave the tags that are cached for the running move alone.
             let group = match tag_of(&name).filter(|_| with_tags) {
-                Some(tag) => tagged(context, self.table, context.cores.node.hash.slot_of(&name), tag)
-                    .await?
-                    .group_of(&name),
+                Some(tag) => tagged(self, self.cores.node.hash.slot_of(&name), tag).await?.group_of(&name),
                 None => vec![name],
             };
             all.extend(group.into_iter().filter(|name| seen.insert(name.clone())));
         }
-        let here = self.here(context, &mut state).await?;
+        let here = self.here(&mut state).await?;
         let mut shown = Vec::new();
         for name in all {
             let messages = batch::messages_for(here, &name, timeout, bulks_max).await?;
@@ -628,14 +582,9 @@ impl TableMoves {
         Ok(Reply::Array(shown))
     }
 
-    async fn delete(
-        &self,
-        context: &CodisContext,
-        slots: &[Slot],
-        numbers_only: bool,
-    ) -> Result<Reply, MoveError> {
+    async fn delete(&self, slots: &[Slot], numbers_only: bool) -> Result<Reply, MoveError> {
         let mut state = MoveState::default();
-        let here = self.here(context, &mut state).await?;
+        let here = self.here(&mut state).await?;
         let mut reply = Vec::new();
         for slot in slots {
             loop {
@@ -644,7 +593,7 @@ impl TableMoves {
                     slot: *slot,
                     count: limits::CODIS_BATCH_KEYS,
                 };
-                let names = names(context, ask).await?;
+                let names = names(self, ask).await?;
                 if names.is_empty() {
                     break;
                 }
@@ -655,7 +604,7 @@ impl TableMoves {
                 }
             }
             let number = Reply::Int(i64::from(slot.0));
-            let left = Reply::count(size_of(context, self.table, *slot).await?);
+            let left = Reply::count(size_of(self, *slot).await?);
             reply.push(if numbers_only { number } else { Reply::Array(vec![number, left]) });
         }
         Ok(Reply::Array(reply))

@@ -1,17 +1,16 @@
 //! Asks the cores about this node's keys, and picks those that move together.
 
-use super::context::CodisContext;
-use super::state::{MoveState, Tags};
+use super::state::{MoveState, TableMoves, Tags};
 use super::target::MoveError;
 use bytes::Bytes;
-use haypile_base::slot::{Slot, TableId, tag_of};
+use haypile_base::slot::{Slot, tag_of};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Sends a request to all cores, and collects the keys that they return.
-pub async fn names(context: &CodisContext, ask: CoreRequest) -> Result<Vec<Bytes>, MoveError> {
+pub async fn names(of: &TableMoves, ask: CoreRequest) -> Result<Vec<Bytes>, MoveError> {
     let mut all = Vec::new();
-    for response in context.cores.ask_cores(ask).await {
+    for response in of.cores.ask_cores(ask).await {
         match response {
             CoreResponse::Keys(names) => all.extend(names),
             CoreResponse::Failed(why) => return Err(MoveError::Here(why)),
@@ -22,20 +21,17 @@ pub async fn names(context: &CodisContext, ask: CoreRequest) -> Result<Vec<Bytes
 }
 
 /// The keys of a slot with this tag, and those with other tags as far as they fit the limit.
-pub async fn tagged(
-    context: &CodisContext,
-    table: TableId,
-    slot: Slot,
-    tag: &[u8],
-) -> Result<Tags, MoveError> {
-    let ask = CoreRequest::KeysWithTags { table, slot, tag: Bytes::copy_from_slice(tag) };
-    Ok(Tags::new(slot, tag, names(context, ask).await?))
+pub async fn tagged(of: &TableMoves, slot: Slot, tag: &[u8]) -> Result<Tags, MoveError> {
+    let ask = CoreRequest::KeysWithTags { table: of.table, slot, tag: Bytes::copy_from_slice(tag) };
+    Ok(Tags::new(slot, tag, names(of, ask).await?))
 }
 
 /// The number of keys in a slot. 0 only if there is none.
-pub async fn size_of(context: &CodisContext, table: TableId, slot: Slot) -> Result<u64, MoveError> {
+pub async fn size_of(of: &TableMoves, slot: Slot) -> Result<u64, MoveError> {
     let mut keys = 0;
-    for response in context.cores.ask_cores(CoreRequest::SlotSizes { table, from: slot, last: slot }).await {
+    for response in
+        of.cores.ask_cores(CoreRequest::SlotSizes { table: of.table, from: slot, last: slot }).await
+    {
         match response {
             CoreResponse::SlotSizes(sizes) => keys += sizes.iter().map(|(_, keys)| keys).sum::<u64>(),
             CoreResponse::Failed(why) => return Err(MoveError::Here(why)),
@@ -48,16 +44,15 @@ pub async fn size_of(context: &CodisContext, table: TableId, slot: Slot) -> Resu
 /// Picks some keys of a slot: first those that a client waits for, and those that have copies on the
 /// target although they may be gone here.
 pub async fn some_of_slot(
-    context: &CodisContext,
-    table: TableId,
+    of: &TableMoves,
     state: &mut MoveState,
     slot: Slot,
     count: usize,
     with_tags: bool,
 ) -> Result<Vec<Bytes>, MoveError> {
-    let mut all = if with_tags { note_tags(context, table, state, slot).await? } else { Vec::new() };
-    all.extend(state.unsettled.iter().filter(|name| context.cores.node.hash.slot_of(name) == slot).cloned());
-    all.extend(names(context, CoreRequest::KeysInSlot { table, slot, count }).await?);
+    let mut all = if with_tags { note_tags(of, state, slot).await? } else { Vec::new() };
+    all.extend(state.unsettled.iter().filter(|name| of.cores.node.hash.slot_of(name) == slot).cloned());
+    all.extend(names(of, CoreRequest::KeysInSlot { table: of.table, slot, count }).await?);
     let mut seen = FxHashSet::default();
     all.retain(|name| seen.insert(name.clone()));
     Ok(all)
@@ -65,8 +60,7 @@ pub async fn some_of_slot(
 
 /// Groups of keys with the same tag.
 pub async fn with_siblings(
-    context: &CodisContext,
-    table: TableId,
+    of: &TableMoves,
     state: &mut MoveState,
     names: &[Bytes],
     enough: usize,
@@ -81,17 +75,17 @@ pub async fn with_siblings(
         if count >= enough {
             break;
         }
-        let slot = context.cores.node.hash.slot_of(name);
+        let slot = of.cores.node.hash.slot_of(name);
         if let Some(tag) = tag_of(name) {
             if !seen.insert(Bytes::copy_from_slice(tag)) {
                 continue;
             }
             if at != Some(slot) {
-                note_tags(context, table, state, slot).await?;
+                note_tags(of, state, slot).await?;
                 at = Some(slot);
             }
             if !state.tags.as_ref().is_some_and(|tags| tags.slot == slot && tags.knows(tag)) {
-                let found = tagged(context, table, slot, tag).await?;
+                let found = tagged(of, slot, tag).await?;
                 state.tags = Some(found.with(state.tags.take()));
             }
             if let Some((tags, copies)) = state.tags.as_mut().zip(copies.remove(tag)) {
@@ -110,14 +104,9 @@ pub async fn with_siblings(
 
 /// Updates what is known about a slot's tagged keys. Returns those that were written lately, or that a
 /// client waits for.
-async fn note_tags(
-    context: &CodisContext,
-    table: TableId,
-    state: &mut MoveState,
-    slot: Slot,
-) -> Result<Vec<Bytes>, MoveError> {
+async fn note_tags(of: &TableMoves, state: &mut MoveState, slot: Slot) -> Result<Vec<Bytes>, MoveError> {
     let (mut noted, mut all_known) = (Vec::new(), true);
-    for response in context.cores.ask_cores(CoreRequest::TaggedKeys { table, slot }).await {
+    for response in of.cores.ask_cores(CoreRequest::TaggedKeys { table: of.table, slot }).await {
         match response {
             CoreResponse::Keys(names) => noted.extend(names),
             _ => all_known = false,

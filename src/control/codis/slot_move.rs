@@ -1,7 +1,6 @@
 //! Moves a slot as a unit when both nodes are in sharding mode, which is much faster than key by key. The
 //! Codis dashboard is told that keys are left until the slot has changed hands.
 
-use super::context::CodisContext;
 use super::own_keys::size_of;
 use super::state::{MoveState, SlotMove, TableMoves};
 use super::target::{MoveError, Target};
@@ -11,7 +10,6 @@ use haypile_base::slot::Slot;
 use haypile_base::slot::assignment::Role;
 use haypile_engine::scheduler::messages::{KeyMove, KeysToMove};
 use haypile_io::peer::client::Value;
-use std::rc::Rc;
 use std::time::Instant;
 use tokio::time::timeout;
 
@@ -21,24 +19,23 @@ impl TableMoves {
     /// Returns the number of keys that have moved, and of those that are left. None if this node is not in
     /// sharding mode, so that keys must move one by one.
     pub(super) async fn move_slot(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
+        &self,
         state: &mut MoveState,
         plan: &KeyMove,
     ) -> Result<Option<(u64, u64)>, MoveError> {
-        let Some(assigned) = context.cores.node.assigned() else { return Ok(None) };
+        let Some(assigned) = self.cores.node.assigned() else { return Ok(None) };
         let names = match &plan.what {
             KeysToMove::Slot { slot, .. } => {
-                return self.begin_or_wait(context, state, plan, *slot).await.map(Some);
+                return self.begin_or_wait(state, plan, *slot).await.map(Some);
             }
             KeysToMove::Keys(names) => names,
         };
         // The target can serve a key only once it has the entire slot, so the client waits until then.
         let began = Instant::now();
-        let hash = assigned.hash_of(self.table, context.cores.node.hash);
+        let hash = assigned.hash_of(self.table, self.cores.node.hash);
         for name in names {
             loop {
-                match self.begin_or_wait(context, state, plan, hash.slot_of(name)).await? {
+                match self.begin_or_wait(state, plan, hash.slot_of(name)).await? {
                     (_, 0) => break,
                     _ if began.elapsed() >= plan.timeout => return Err(MoveError::Silent),
                     _ => {}
@@ -51,14 +48,13 @@ impl TableMoves {
     /// Begins to move a slot, or waits briefly for the move to end. Returns the number of keys that have
     /// moved, and of those that are left.
     async fn begin_or_wait(
-        self: &Rc<Self>,
-        context: &Rc<CodisContext>,
+        &self,
         state: &mut MoveState,
         plan: &KeyMove,
         slot: Slot,
     ) -> Result<(u64, u64), MoveError> {
         if state.slot_move.as_ref().is_none_or(|slot_move| slot_move.slot != slot) {
-            let assigned = context.cores.node.assigned().expect("slots move as a whole in sharding mode");
+            let assigned = self.cores.node.assigned().expect("slots move as a whole in sharding mode");
             match assigned.role(self.table, slot) {
                 Role::Primary => {}
                 Role::Absent => return Ok((0, 0)),
@@ -73,15 +69,15 @@ impl TableMoves {
                     )));
                 }
             }
-            self.connect(context, state, plan).await?;
+            self.connect(state, plan).await?;
             let there = state.there.as_mut().expect("it is connected");
             if !has_slots(there, self.table.0).await? {
                 return Err(MoveError::Here(NOT_SHARDED.into()));
             }
-            let keys = size_of(context, self.table, slot).await?;
-            let (context, table, peer, named) =
-                (context.clone(), self.table, plan.to.clone(), slot.0.to_string());
-            let order = async move { context.orders.to_node(table, named.as_bytes(), peer).await };
+            let keys = size_of(self, slot).await?;
+            let (orders, table, peer, named) =
+                (self.orders.clone(), self.table, plan.to.clone(), slot.0.to_string());
+            let order = async move { orders.to_node(table, named.as_bytes(), peer).await };
             let done = tokio::task::spawn_local(order);
             state.slot_move = Some(SlotMove { slot, keys, done });
         }

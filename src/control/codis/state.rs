@@ -1,7 +1,9 @@
 //! The state that is kept from one move of keys to the next.
 
 use super::target::{ClientIdentity, Target};
-use crate::slots::orders::Refused;
+use crate::common::connections::next_client_id;
+use crate::common::cores::Cores;
+use crate::slots::orders::{Orders, Refused};
 use bytes::Bytes;
 use haypile_base::clock::{now_ms, steady_ms};
 use haypile_base::invariant;
@@ -21,11 +23,16 @@ use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
 
 /// The moves of all databases.
-#[derive(Default)]
-pub struct Codis(RefCell<FxHashMap<TableId, Rc<TableMoves>>>);
+pub struct Codis {
+    pub orders: Rc<Orders>,
+    tables: RefCell<FxHashMap<TableId, Rc<TableMoves>>>,
+}
 
 /// The moves of one database.
 pub struct TableMoves {
+    pub cores: Rc<Cores>,
+    /// Knows this node's role and its replicas, and moves a slot as a unit in sharding mode.
+    pub orders: Rc<Orders>,
     pub table: TableId,
     /// The client id under which the cores watch the keys (`CoreRequest::WatchKeys`).
     pub watcher: u64,
@@ -44,7 +51,8 @@ pub struct TableMoves {
     pub holds_writes: Cell<bool>,
     /// How often this node had become a replica at the last check.
     pub times_replica: Cell<u64>,
-    /// See `Batch::deletes`.
+    /// Locked while this node deletes keys. Cancelling a move takes this lock first, so it never interrupts a
+    /// deletion.
     pub deletes: Mutex<()>,
 }
 
@@ -158,12 +166,17 @@ pub struct SlotMove {
 }
 
 impl Codis {
-    /// The moves of a database. `watcher` supplies a client id if the database is new here.
-    pub fn of(&self, table: TableId, watcher: impl FnOnce() -> u64) -> Rc<TableMoves> {
+    pub fn new(orders: Rc<Orders>) -> Codis {
+        Codis { orders, tables: RefCell::default() }
+    }
+
+    pub fn of(&self, table: TableId) -> Rc<TableMoves> {
         let new = || {
             Rc::new(TableMoves {
+                cores: self.orders.cores.clone(),
+                orders: self.orders.clone(),
                 table,
-                watcher: watcher(),
+                watcher: next_client_id(&self.orders.cores.shared),
                 state: Mutex::default(),
                 under_way: RefCell::default(),
                 connected: RefCell::default(),
@@ -176,12 +189,12 @@ impl Codis {
                 deletes: Mutex::default(),
             })
         };
-        self.0.borrow_mut().entry(table).or_insert_with(new).clone()
+        self.tables.borrow_mut().entry(table).or_insert_with(new).clone()
     }
 
     /// Ends what is under way.
     pub fn cancel(&self) {
-        self.0.borrow().values().for_each(|of| of.cancelled.send_modify(|times| *times += 1));
+        self.tables.borrow().values().for_each(|of| of.cancelled.send_modify(|times| *times += 1));
     }
 }
 
