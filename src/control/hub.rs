@@ -74,7 +74,7 @@ impl Hub {
         let changes = Rc::new(Changes::new(cores.clone(), replicas.clone()));
         let roles = || Rc::new(Roles::new(cores.clone(), changes.clone(), links.clone()));
         let roles = cores.node.assigned().map(|_| roles());
-        let moves = Rc::new(Moves::new(cores.clone(), replicas.clone(), changes.clone()));
+        let moves = Rc::new(Moves::new(cores.clone(), replicas.clone(), changes));
         let cluster = roles.as_ref().and_then(|roles| Cluster::new(&cores, roles, &moves));
         let failover = Rc::new(Failover::new(cores.clone(), replicas.clone(), upstream.clone()));
         let primary = Rc::new(PrimaryContext {
@@ -99,9 +99,7 @@ impl Hub {
         });
         let codis = Codis::new(orders.clone());
         Hub {
-            cluster_backups: cluster
-                .clone()
-                .map(|of| ClusterBackups::new(cores.clone(), changes, of, links.dropped().clone())),
+            cluster_backups: cluster.clone().map(|of| ClusterBackups::new(of, links.dropped().clone())),
             cores,
             relay,
             replicas,

@@ -114,9 +114,9 @@ const LEFT_OUT: &str =
     "the cluster has begun without the data of this node, which keeps it and takes no part";
 
 pub struct Cluster {
-    cores: Rc<Cores>,
+    pub cores: Rc<Cores>,
     roles: Rc<Roles>,
-    moves: Rc<Moves>,
+    pub moves: Rc<Moves>,
     registry: AnyRegistry,
     id: String,
     /// Where the others reach this node.

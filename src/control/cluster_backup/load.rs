@@ -4,7 +4,6 @@
 use super::items::{EntryKey, Item, Items};
 use crate::cluster::{Cluster, saved};
 use crate::common::cores::{Answer, Cores};
-use crate::slots::change::Changes;
 use bytes::Bytes;
 use haypile_base::invariant;
 use haypile_base::limits::REPLICA_TICK;
@@ -39,29 +38,23 @@ pub struct Loads {
 }
 
 impl Loads {
-    pub fn begin(
-        &self,
-        index: u64,
-        cores: &Rc<Cores>,
-        changes: &Rc<Changes>,
-        cluster: &Rc<Cluster>,
-    ) -> Result<u64, String> {
-        let place = Place::now(index, cores, cluster);
+    pub fn begin(&self, index: u64, cluster: &Rc<Cluster>) -> Result<u64, String> {
+        let place = Place::now(index, cluster);
         if place.slots.is_empty() {
             return Err("it is the primary of no slot that is being restored".into());
         }
         let ((ticket, answers), (sender, orders), turn) =
-            (cores.route(), mpsc::channel(1), self.turn.clone());
-        let (cores, changes, cluster) = (cores.clone(), changes.clone(), cluster.clone());
+            (cluster.cores.route(), mpsc::channel(1), self.turn.clone());
+        let (cores, cluster) = (cluster.cores.clone(), cluster.clone());
         let (loaded, last) = Default::default();
-        let mut load = Load { cores, changes, cluster, index, place, ticket, answers, loaded, last };
+        let mut load = Load { cores, cluster, index, place, ticket, answers, loaded, last };
         spawn_local(async move {
             let _turn = turn.lock().await;
             let (cores, cluster, place) = (load.cores.clone(), load.cluster.clone(), load.place.clone());
             let mut slot_changes = cores.slot_changes();
             // The copy from a new primary must not be mixed with what was loaded.
             let moved = async {
-                while place == Place::now(index, &cores, &cluster) && slot_changes.changed().await.is_ok() {}
+                while place == Place::now(index, &cluster) && slot_changes.changed().await.is_ok() {}
             };
             tokio::select! {
                 biased;
@@ -92,8 +85,8 @@ struct Place {
 }
 
 impl Place {
-    fn now(index: u64, cores: &Cores, cluster: &Cluster) -> Place {
-        let (map, tables) = (cores.node.map(), saved::tables_restored_to(cluster, index));
+    fn now(index: u64, cluster: &Cluster) -> Place {
+        let (map, tables) = (cluster.cores.node.map(), saved::tables_restored_to(cluster, index));
         let mut slots = map.assigned().map(|roles| roles.own()).unwrap_or_default();
         slots.retain(|table, _| tables.contains(table));
         Place { slots, placement: map.placement().clone() }
@@ -102,7 +95,6 @@ impl Place {
 
 struct Load {
     cores: Rc<Cores>,
-    changes: Rc<Changes>,
     cluster: Rc<Cluster>,
     /// The index that restored slots get.
     index: u64,
@@ -155,12 +147,10 @@ impl Load {
     }
 
     async fn adopt(&mut self) -> Result<(), String> {
-        let change = self.changes.begin().await.ok_or("other slots are changing hands")?;
-        let (mut loaded, served) = (std::mem::take(&mut self.loaded), self.changes.served());
+        let change = self.cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
+        let (mut loaded, served) = (std::mem::take(&mut self.loaded), self.cluster.moves.changes.served());
         self.last = None;
-        if self.place != Place::now(self.index, &self.cores, &self.cluster)
-            || set::meet(&served, &self.place.slots)
-        {
+        if self.place != Place::now(self.index, &self.cluster) || set::meet(&served, &self.place.slots) {
             return Err(ENDED.into());
         }
         let mut by_shard: BTreeMap<ShardId, Vec<SlotPosition>> = BTreeMap::new();

@@ -14,9 +14,7 @@ pub mod standby;
 mod streams;
 
 use crate::cluster::{Cluster, saved};
-use crate::common::cores::Cores;
 use crate::replica::dropped::Dropped;
-use crate::slots::change::Changes;
 use bytes::Bytes;
 use haypile_base::error::ClientError;
 use haypile_base::limits::cluster_backup::{CUTS_KEPT_BYTES, CUTS_MAX};
@@ -28,9 +26,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// A response, with its payload.
+type Outcome = Result<(Response, Vec<u8>), String>;
+
 pub(crate) struct ClusterBackups {
-    cores: Rc<Cores>,
-    changes: Rc<Changes>,
     cluster: Rc<Cluster>,
     pause: pause::Pauses,
     streams: streams::Streams,
@@ -41,15 +40,10 @@ pub(crate) struct ClusterBackups {
 }
 
 impl ClusterBackups {
-    pub(crate) fn new(
-        cores: Rc<Cores>,
-        changes: Rc<Changes>,
-        cluster: Rc<Cluster>,
-        dropped: Arc<Dropped>,
-    ) -> ClusterBackups {
-        let standbys = standby::Standbys::new(cores.clone(), changes.clone(), cluster.clone(), dropped);
+    pub(crate) fn new(cluster: Rc<Cluster>, dropped: Arc<Dropped>) -> ClusterBackups {
+        let standbys = standby::Standbys::new(cluster.clone(), dropped);
         let (pause, streams, load, cuts) = Default::default();
-        ClusterBackups { cores, changes, cluster, pause, streams, load, standbys, cuts }
+        ClusterBackups { cluster, pause, streams, load, standbys, cuts }
     }
 
     pub(crate) async fn answer(&self, request: &[u8], payload: Bytes) -> Reply {
@@ -61,15 +55,15 @@ impl ClusterBackups {
         }
     }
 
-    async fn respond(&self, request: &[u8], payload: Bytes) -> Result<(Response, Vec<u8>), String> {
-        let ClusterBackups { cores, changes, cluster, .. } = self;
+    async fn respond(&self, request: &[u8], payload: Bytes) -> Outcome {
+        let (cluster, cores, changes) = (&self.cluster, &self.cluster.cores, &self.cluster.moves.changes);
         let (mut response, mut sent) = (Response::Done, Vec::new());
         match from_json("the request", request)? {
             Request::Describe => response = Response::Description(Box::new(saved::describe(cluster)?)),
             Request::Is(node) if node == cores.node.run_id => {}
             Request::Is(_) => return Err("another node has its address".into()),
             Request::KeepLog { kind, from } => changes.replicas.for_backups.borrow_mut().keep(kind, from),
-            Request::Pause(id) => self.pause.begin(id, cores, changes, cluster).await?,
+            Request::Pause(id) => self.pause.begin(id, cluster).await?,
             Request::Resume(id) => return self.pause.end(id).await,
             Request::KeepCut => self.keep_cut(payload),
             Request::KeptCuts => self.cuts.borrow().iter().for_each(|cut| sent.extend_from_slice(cut)),
@@ -87,9 +81,7 @@ impl ClusterBackups {
                 sent = items::of_positions(cores.positions().await);
                 cores.sync_logs().await;
             }
-            Request::BeginLoad { index } => {
-                response = Response::Stream(self.load.begin(index, cores, changes, cluster)?)
-            }
+            Request::BeginLoad { index } => response = Response::Stream(self.load.begin(index, cluster)?),
             Request::Load(id) => self.load.step(id, load::Step::Copy(payload)).await?,
             Request::Adopt(id) => self.load.step(id, load::Step::Adopt).await?,
             Request::Standby(request) => return self.standbys.respond(request, payload).await,

@@ -3,8 +3,8 @@
 //! Shards take no new commits meanwhile, but they finish those that another shard has logged. The result does not rely
 //! on that: the positions are read again at the end, and count only if they are the same.
 
-use super::items;
 use super::messages::{Paused, Response};
+use super::{Outcome, items};
 use crate::cluster::{Cluster, saved};
 use crate::common::cores::Cores;
 use crate::primary::committed;
@@ -25,8 +25,6 @@ const TOO_LONG: &str = "its writes would have waited for longer than cluster_bac
 const LATE_WAIT: Duration = Duration::from_secs(1);
 const WRITTEN_WAIT: Duration = Duration::from_secs(2);
 
-type Outcome = Result<(Response, Vec<u8>), String>;
-
 struct Pause {
     id: u64,
     resume: oneshot::Sender<()>,
@@ -38,19 +36,12 @@ struct Pause {
 pub struct Pauses(RefCell<Option<Pause>>);
 
 impl Pauses {
-    pub async fn begin(
-        &self,
-        id: u64,
-        cores: &Rc<Cores>,
-        changes: &Rc<Changes>,
-        cluster: &Rc<Cluster>,
-    ) -> Result<(), String> {
+    pub async fn begin(&self, id: u64, cluster: &Rc<Cluster>) -> Result<(), String> {
         if self.0.borrow().as_ref().is_some_and(|pause| !pause.task.is_finished()) {
             return Err("it is paused for another cut".into());
         }
         let ((still, is_still), (resume, resumed)) = (oneshot::channel(), oneshot::channel());
-        let (cores, changes, cluster) = (cores.clone(), changes.clone(), cluster.clone());
-        let task = spawn_local(async move { run(&cores, &changes, &cluster, still, resumed).await });
+        let task = spawn_local(run(cluster.clone(), still, resumed));
         self.0.replace(Some(Pause { id, resume, task }));
         is_still.await.map_err(|_| TOO_LONG.into())
     }
@@ -115,12 +106,11 @@ async fn stand_still(cores: &Cores, changes: &Changes) -> State {
 }
 
 async fn run(
-    cores: &Cores,
-    changes: &Changes,
-    cluster: &Cluster,
+    cluster: Rc<Cluster>,
     still: oneshot::Sender<()>,
     mut resumed: oneshot::Receiver<()>,
 ) -> Outcome {
+    let (cores, changes) = (&cluster.cores, &cluster.moves.changes);
     let until = Instant::now() + Duration::from_millis(cores.config().cluster_backup_pause_ms.into());
     let began_ms = Some(now_ms());
     let state = timeout_at(until, stand_still(cores, changes)).await;
@@ -143,7 +133,7 @@ async fn run(
     }
     let (began, clock_ms) = (Instant::now(), now_ms());
     let (State { served, positions, ends, .. }, (boot_id, epoch, version)) =
-        (state, saved::versions(cluster));
+        (state, saved::versions(&cluster));
     // After a crash, another record could get the position of one that was not written.
     while cores.shards().zip(&ends).any(|(shard, end)| cores.published_upto(shard).0 < *end) {
         if began.elapsed() > WRITTEN_WAIT {

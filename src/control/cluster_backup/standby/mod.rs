@@ -8,12 +8,11 @@ mod write;
 
 use super::items::{Item, Items};
 use super::messages::{Response, SourceRequest, StandbyRequest, Transactions};
-use super::read;
 use super::streams::{Output, Streams};
+use super::{Outcome, read};
 use crate::cluster::{Cluster, saved};
 use crate::common::cores::Cores;
 use crate::replica::dropped::Dropped;
-use crate::slots::change::Changes;
 use bytes::Bytes;
 use haypile_base::limits::COPY_NICE;
 use haypile_base::limits::standby::BATCH_BYTES;
@@ -34,11 +33,7 @@ pub type SourceCall = (SourceRequest, oneshot::Sender<Result<Vec<u8>, String>>);
 /// The thread that answers standbys for the whole cluster. It is a client of all nodes, which this crate is not.
 pub static SOURCE: OnceLock<SyncSender<SourceCall>> = OnceLock::new();
 
-type Outcome = Result<(Response, Vec<u8>), String>;
-
 pub(super) struct Standbys {
-    cores: Rc<Cores>,
-    changes: Rc<Changes>,
     cluster: Rc<Cluster>,
     dropped: Arc<Dropped>,
     streams: Streams,
@@ -48,28 +43,14 @@ pub(super) struct Standbys {
 }
 
 impl Standbys {
-    pub fn new(
-        cores: Rc<Cores>,
-        changes: Rc<Changes>,
-        cluster: Rc<Cluster>,
-        dropped: Arc<Dropped>,
-    ) -> Standbys {
-        let (streams, readers, latches) =
-            (Streams::for_standbys(), logs::Readers::default(), Default::default());
-        Standbys {
-            cores,
-            changes,
-            cluster,
-            dropped,
-            streams,
-            readers,
-            latches,
-            quiet: quiet::Quiet::default(),
-        }
+    pub fn new(cluster: Rc<Cluster>, dropped: Arc<Dropped>) -> Standbys {
+        let (readers, latches, quiet) = Default::default();
+        Standbys { cluster, dropped, streams: Streams::for_standbys(), readers, latches, quiet }
     }
 
     pub async fn respond(&self, request: StandbyRequest, payload: Bytes) -> Outcome {
-        let (cores, mut response, mut sent) = (&self.cores, Response::Done, Vec::new());
+        let (cores, changes) = (&self.cluster.cores, &self.cluster.moves.changes);
+        let (mut response, mut sent) = (Response::Done, Vec::new());
         match request {
             StandbyRequest::OfCluster { cluster, .. } if cluster != saved::id(&self.cluster) => {
                 return Err("it is in another cluster than the source".into());
@@ -104,16 +85,16 @@ impl Standbys {
             }
             StandbyRequest::Release { tables } => {
                 self.latches.release();
-                write::serve_gained(cores, &self.changes, &tables, &slots_with_keys(payload)?).await?;
+                write::serve_gained(cores, changes, &tables, &slots_with_keys(payload)?).await?;
             }
             _ if !cores.published.is_standby() => return Err("its cluster is no standby".into()),
             StandbyRequest::Latch { round, shards } => {
                 let keys = if shards { None } else { Some(slots_with_keys(payload)?) };
-                self.latches.acquire((cores, &self.changes), round, keys).await?;
+                self.latches.acquire((cores, changes), round, keys).await?;
             }
             StandbyRequest::Write => {
                 self.latches.renew();
-                response = write::records(cores, &self.changes, payload).await?;
+                response = write::records(cores, changes, payload).await?;
             }
             StandbyRequest::Damaged => response = Response::Damaged(unhealed(cores)),
             StandbyRequest::SaveDropped { source } => {
@@ -127,19 +108,19 @@ impl Standbys {
     /// The answer has the first items, so that a short read takes one round trip.
     async fn begin(&self, read: impl FnOnce(&mut Output) -> Result<(), String> + Send + 'static) -> Outcome {
         const FIRST_BYTES: usize = BATCH_BYTES / 8;
-        self.streams.next_batch(self.streams.begin(&self.cores, read)?, FIRST_BYTES).await
+        self.streams.next_batch(self.streams.begin(&self.cluster.cores, read)?, FIRST_BYTES).await
     }
 
     fn quiet_since(&self) -> Option<u64> {
-        self.quiet.since(&self.cores, saved::refuses_writes_since(&self.cluster)?)
+        self.quiet.since(&self.cluster.cores, saved::refuses_writes_since(&self.cluster)?)
     }
 
     /// Only of the slots that this node serves: a replica may have a decision that a failover has dropped.
     async fn transactions(&self) -> Transactions {
         let quiet_since = self.quiet_since();
         let (served, mut all) =
-            (self.changes.served(), Transactions { quiet_since, ..Transactions::default() });
-        for answer in self.cores.ask_each(|_| Replicate::RecordNames).await {
+            (self.cluster.moves.changes.served(), Transactions { quiet_since, ..Transactions::default() });
+        for answer in self.cluster.cores.ask_each(|_| Replicate::RecordNames).await {
             let Replicated::RecordNames(names) = answer else {
                 unreachable!("a shard answers what it is asked")
             };
