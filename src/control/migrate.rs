@@ -9,7 +9,6 @@ use crate::common::cores::Cores;
 use haypile_base::error::ClientError;
 use haypile_base::limits::{self, MIGRATE_WAIT_MAX};
 use haypile_base::resp::reply::Reply;
-use haypile_base::slot::CoreId;
 use haypile_commands::types::dump::kind;
 use haypile_engine::scheduler::messages::Migration;
 use haypile_frontend::request::session::Session;
@@ -59,8 +58,7 @@ async fn move_all(cores: &Cores, plan: &Migration) -> Result<Reply, ClientError>
     let Ok(Ok(_turn)) = timeout(plan.timeout, TURNS.acquire()).await else {
         return Err(ClientError::fixed("TRYAGAIN too many MIGRATE commands are running"));
     };
-    let (ours, theirs) = connect_here(&cores.shared, Session::of_this_node).map_err(failed_here)?;
-    cores.give(CoreId(0), theirs);
+    let ours = connect_here(cores, Session::of_this_node).map_err(failed_here)?;
     let here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
     let mut mover = Mover { plan, here, there: None, encrypted: cores.config().tls_cluster };
     if plan.table.0 > 0 {

@@ -32,7 +32,7 @@ use haypile_base::invariant;
 use haypile_base::limits;
 use haypile_base::resp::reply::Reply;
 use haypile_base::slot::assignment::Peer;
-use haypile_base::slot::{CoreId, Slot, TableId, tag_of};
+use haypile_base::slot::{Slot, TableId, tag_of};
 use haypile_engine::scheduler::messages::{CodisRequest, CoreRequest, KeyMove, KeysToMove};
 use haypile_engine::scheduler::published::Published;
 use haypile_frontend::request::session::Session;
@@ -439,8 +439,7 @@ impl TableMoves {
     async fn here<'k>(&self, state: &'k mut MoveState) -> Result<&'k mut Client<UnixStream>, MoveError> {
         // This node closes the connection when it is idle, like that of any client.
         if state.here.as_ref().is_none_or(|(_, since)| since.elapsed() > LOCAL_CONNECTION_MAX_AGE) {
-            let (ours, theirs) = connect_here(&self.cores.shared, Session::of_this_node)?;
-            self.cores.give(CoreId(0), theirs);
+            let ours = connect_here(&self.cores, Session::of_this_node)?;
             let mut here = Client::new(ours, limits::CODIS_REPLY_MAX_BYTES);
             if self.table.0 > 0
                 && let Value::Error(why) = here.ask(&["SELECT", &self.table.0.to_string()]).await?

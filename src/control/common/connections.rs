@@ -1,8 +1,10 @@
 //! Connections that the replication thread makes and hands to cores: to this node itself, to run commands as
 //! an ordinary client, and to other nodes, for the commands that a core forwards.
 
+use super::cores::Cores;
 use haypile_base::clock::steady_ms;
 use haypile_base::limits;
+use haypile_base::slot::CoreId;
 use haypile_base::slot::assignment::Peer;
 use haypile_frontend::conn::lane::Moving;
 use haypile_frontend::conn::shared::Shared;
@@ -21,18 +23,16 @@ pub fn next_client_id(shared: &Shared) -> u64 {
     shared.next_client_id.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// Makes a client connection to this node, and returns it with the other end for a core. `session` gets the
-/// client id and the time.
-pub fn connect_here(
-    shared: &Shared,
-    session: impl FnOnce(u64, u64) -> Session,
-) -> io::Result<(UnixStream, Moving)> {
+/// Makes a client connection to this node, whose other end the first core serves. `session` gets the client id
+/// and the time.
+pub fn connect_here(cores: &Cores, session: impl FnOnce(u64, u64) -> Session) -> io::Result<UnixStream> {
     let (ours, theirs) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     let ours = UnixStream::from_std(ours)?;
-    let session = session(next_client_id(shared), steady_ms());
-    shared.clients.fetch_add(1, Ordering::Relaxed);
-    Ok((ours, Moving::of_this_node(theirs.into(), None, session)))
+    let session = session(next_client_id(&cores.shared), steady_ms());
+    cores.shared.clients.fetch_add(1, Ordering::Relaxed);
+    cores.give(CoreId(0), Moving::of_this_node(theirs.into(), None, session));
+    Ok(ours)
 }
 
 /// Connects a core's link to another node, by awaiting `connecting`.

@@ -29,7 +29,8 @@ pub struct Answers<'f> {
     pub overtaken: bool,
     /// The name and the error of a command that could not be queued in the current transaction.
     not_queued: Option<(String, String)>,
-    has_applied_any: bool,
+    /// A command of the stream has been applied on this connection.
+    pub has_applied_any: bool,
     /// Not shown in the status yet.
     keys: u64,
     commands: u64,
@@ -98,11 +99,6 @@ impl<'f> Answers<'f> {
     /// Only the first refusal is reported: the others usually follow from it.
     fn refuse(&mut self, why: String) {
         self.refused.get_or_insert(why);
-    }
-
-    /// Whether a command of the stream has been applied on this connection.
-    pub fn has_applied_any(&self) -> bool {
-        self.has_applied_any
     }
 
     /// The stream stops at a write, which counts as missing until it is applied.

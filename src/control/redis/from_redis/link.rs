@@ -89,7 +89,7 @@ where
                 if matches!(ended, Ended::Server(_) | Ended::Stopped) {
                     *resume = timeout(CLOSE_WAIT, link.drain_until_closed()).await.ok().flatten();
                 }
-                if link.copying || link.answers.has_applied_any() {
+                if link.copying || link.answers.has_applied_any {
                     last_logged = None;
                 }
                 (ended, link.copying)
@@ -437,8 +437,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
             self.sink.run_transaction(command.end);
         }
         // The first command may be one that was refused before. Nothing must overtake it.
-        if !self.sink.in_transaction()
-            && (!self.answers.has_applied_any() || command.bytes.len() > ALONE_BYTES)
+        if !self.sink.in_transaction() && (!self.answers.has_applied_any || command.bytes.len() > ALONE_BYTES)
         {
             self.sink.bar();
         }
@@ -560,9 +559,7 @@ impl<'f, S: AsyncRead + AsyncWrite + Unpin> Link<'f, S> {
         }
         ended
     }
-}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Link<'_, S> {
     /// Reads the replies of this server until it closes the connection. Returns where to resume.
     async fn drain_until_closed(&mut self) -> Option<Resume> {
         if self.untouched.is_some() {

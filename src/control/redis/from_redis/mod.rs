@@ -24,7 +24,6 @@ use dial::refusal::Refusal;
 use haypile_base::clock::steady_ms;
 use haypile_base::config::Config;
 use haypile_base::limits;
-use haypile_base::slot::CoreId;
 use haypile_base::util::locked;
 use haypile_frontend::request::session::Session;
 use haypile_io::peer::PeerNode;
@@ -226,10 +225,7 @@ impl RedisPrimary {
     /// A client connection to the first core that is allowed to write.
     fn own_connection(&self) -> io::Result<UnixStream> {
         let addr = format!("{}:{}", self.host, self.port);
-        let (ours, theirs) =
-            connect_here(&self.cores.shared, |id, now_ms| Session::of_primary(id, addr, now_ms))?;
-        self.cores.give(CoreId(0), theirs);
-        Ok(ours)
+        connect_here(&self.cores, |id, now_ms| Session::of_primary(id, addr, now_ms))
     }
 
     fn note(&self) {

@@ -204,8 +204,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<S> {
     }
 
     fn send(&mut self, words: &[&[u8]], sent: Sent) {
-        encode::array_header(words.len(), &mut self.out);
-        words.iter().for_each(|word| encode::bulk(word, &mut self.out));
+        encode::command(words.iter().copied(), &mut self.out);
         self.sent(sent);
     }
 

@@ -6,6 +6,7 @@
 use haypile_base::config::OutputLimit;
 use std::time::{Duration, Instant};
 
+#[derive(Default)]
 pub struct LagLimit {
     /// The initial lag, as far as the replica has not caught up since. None before the first measurement.
     excused: Option<u64>,
@@ -13,10 +14,6 @@ pub struct LagLimit {
 }
 
 impl LagLimit {
-    pub fn new() -> LagLimit {
-        LagLimit { excused: None, soft_since: None }
-    }
-
     /// Whether a lag of `lacking` bytes exceeds the limit.
     pub fn is_exceeded(&mut self, lacking: u64, limit: OutputLimit, now: Instant) -> bool {
         let excused = self.excused.unwrap_or(lacking).min(lacking);
@@ -40,7 +37,7 @@ mod tests {
     #[test]
     fn only_what_comes_on_top_counts_and_little_more_only_for_a_while() {
         let limit = OutputLimit { hard_bytes: 100, soft_bytes: 50, soft_s: 10 };
-        let (mut patience, begin) = (LagLimit::new(), Instant::now());
+        let (mut patience, begin) = (LagLimit::default(), Instant::now());
         let at = |seconds| begin + Duration::from_secs(seconds);
         assert!(!patience.is_exceeded(1000, limit, at(0)), "it has just got its copy");
         assert!(!patience.is_exceeded(1100, limit, at(1)));
@@ -49,7 +46,7 @@ mod tests {
         assert!(patience.is_exceeded(1060, limit, at(13)));
         assert!(!patience.is_exceeded(0, limit, at(14)));
         assert!(patience.is_exceeded(101, limit, at(15)), "it has caught up before");
-        assert!(!LagLimit::new().is_exceeded(
+        assert!(!LagLimit::default().is_exceeded(
             u64::MAX,
             OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_s: 0 },
             at(0)

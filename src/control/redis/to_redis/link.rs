@@ -16,6 +16,7 @@ use haypile_base::slot::assignment::Assignment;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::status::ReplicaStatus;
 use haypile_storage::binlog::Lsn;
+use std::convert::Infallible;
 use std::io::{ErrorKind, IoSlice};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -97,10 +98,11 @@ impl<'h> RedisReplica<'h> {
             pinged: Instant::now(),
             asked_at: None,
             full_values: None,
-            lag_limit: LagLimit::new(),
+            lag_limit: LagLimit::default(),
             checked: None,
         };
-        match link.run(&mut self).await {
+        let Err(stop) = link.run(&mut self).await;
+        match stop {
             Stop::Connection(why) => {
                 Ended { why, backlog: link.full_values.is_none().then(|| link.stream.without_snapshots()) }
             }
@@ -140,17 +142,15 @@ struct Connected {
 }
 
 impl Connected {
-    async fn run(&mut self, replica: &mut RedisReplica<'_>) -> Stop {
+    async fn run(&mut self, replica: &mut RedisReplica<'_>) -> Result<Infallible, Stop> {
         let context = replica.context;
         let (growth, mut relayed) = (replica.attached.growth.clone(), context.relay.subscribe());
         let mut tick = interval(REPLICA_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if let Err(stop) = self.go_on(context) {
-                return stop;
-            }
+            self.go_on(context)?;
             if context.replicas.is_ended(replica.ticket) {
-                return Stop::Connection("CLIENT KILL was sent".into());
+                return Err(Stop::Connection("CLIENT KILL was sent".into()));
             }
             self.note(replica);
             if knobs::are_on() {
@@ -159,20 +159,14 @@ impl Connected {
             let has_unsent = self.begins && self.sent < self.stream.offset;
             let has_capacity = self.stream.has_capacity(self.sent);
             tokio::select! {
-                ready = self.socket.ready(has_unsent) => if let Err(error) = ready {
-                    return Stop::Connection(error.to_string());
-                },
-                part = next_part(&mut self.full_values), if has_capacity => if let Err(stop) = self.take_full_value(part) {
-                    return stop;
-                },
+                ready = self.socket.ready(has_unsent) => ready.map_err(|error| Stop::Connection(error.to_string()))?,
+                part = next_part(&mut self.full_values), if has_capacity => self.take_full_value(part)?,
                 () = growth.notified() => {}
                 // Messages from before the end of its full sync are dropped.
                 messages = relayed.recv() => if self.begins {
                     messages.into_iter().for_each(|messages| messages.iter().for_each(|of| self.stream.publish(of)));
                 },
-                _ = tick.tick() => if let Err(stop) = self.tick(context) {
-                    return stop;
-                },
+                _ = tick.tick() => self.tick(context)?,
             }
         }
     }

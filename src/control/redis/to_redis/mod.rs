@@ -17,15 +17,12 @@ use crate::common::whole_values::WholeValues;
 use crate::primary::context::PrimaryContext;
 use crate::primary::failed_disk::REFUSAL;
 use haypile_base::limits::REPLICA_TICK;
-use haypile_base::slot::TableId;
-use haypile_base::value::Blob;
 use haypile_commands::types::dump::Reader;
 use haypile_io::tls::socket::Socket;
 use haypile_replication::protocol::handshake::RedisPeer;
 use haypile_replication::to_redis::lists::Lists;
-use haypile_storage::store::Row;
 use link::RedisReplica;
-use rdb::{Note, Part, Wanted};
+use rdb::{Part, Wanted};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::rc::Rc;
@@ -131,9 +128,9 @@ impl Link<'_> {
         }
         // Redis 7.0 and later can ask for this.
         let reader = if self.peer.reader == Reader::Redis5 { Reader::Redis7 } else { self.peer.reader };
-        let wanted = Wanted { reader, length_first: !self.peer.takes_mark, keeps_expired: false };
-        let parts = rdb::begin(cores, shards, wanted, ()).map_err(|error| error.to_string())?;
-        self.send_copy(parts).await
+        let wanted = Wanted { reader, length_first: !self.peer.takes_mark, has_stream: false };
+        let parts = rdb::begin(cores, shards, wanted).map_err(|error| error.to_string())?;
+        self.send_copy(parts).await.map(drop)
     }
 
     /// Sends everything. Returns the stream that goes on from there.
@@ -143,21 +140,20 @@ impl Link<'_> {
         let snapshot = rdb::moment(cores).await?;
         self.admit().await?;
         let moment = Moment::of(&snapshot, placed);
-        replica.needs(moment.ends());
+        replica.needs(&moment.ends);
         let id = random_digits();
         if self.peer.knows_streams {
             self.send(format!("+FULLRESYNC {id} 0\r\n").as_bytes()).await?;
         }
         let length_first = !self.peer.takes_mark;
-        let wanted = Wanted { reader, length_first, keeps_expired: true };
-        let parts =
-            rdb::begin(cores, snapshot, wanted, Lists::default()).map_err(|error| error.to_string())?;
+        let wanted = Wanted { reader, length_first, has_stream: true };
+        let parts = rdb::begin(cores, snapshot, wanted).map_err(|error| error.to_string())?;
         let lists = self.send_copy(parts).await?;
         Ok(Stream::new(cores, id, moment, lists, reader))
     }
 
     /// Sends a copy, either preceded by its length or followed by an end mark.
-    async fn send_copy<N: Note>(&mut self, mut parts: Receiver<Part<N>>) -> Result<N, String> {
+    async fn send_copy(&mut self, mut parts: Receiver<Part>) -> Result<Lists, String> {
         let mark = random_digits();
         let mut has_begun = false;
         loop {
@@ -177,11 +173,11 @@ impl Link<'_> {
                     }
                     self.send(&bytes).await?;
                 }
-                Part::End(note) => {
+                Part::End(lists) => {
                     if self.peer.takes_mark {
                         self.send(mark.as_bytes()).await?;
                     }
-                    return Ok(note);
+                    return Ok(lists);
                 }
                 Part::Failed(why) => return Err(why),
             }
@@ -202,14 +198,6 @@ impl Link<'_> {
         }
         // Encrypted bytes may still be buffered here.
         timeout(patience, self.socket.flush()).await.map_err(|_| SILENT)?.map_err(said)
-    }
-}
-
-impl Note for Lists {
-    fn large(&mut self, table: TableId, name: &[u8], row: &Row) {
-        if let Some(list) = full_value::remembered(row) {
-            self.note(table, Blob::copied(name), list);
-        }
     }
 }
 

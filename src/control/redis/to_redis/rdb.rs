@@ -3,18 +3,23 @@
 //! No write is under way while the shards' snapshots are taken, so the file has all of each command or
 //! nothing.
 
+use super::full_value::remembered;
 use crate::common::cores::Cores;
 use crate::common::latches;
 use crate::primary::failed_disk::REFUSAL;
 use haypile_base::clock::now_ms;
 use haypile_base::limits;
+use haypile_base::slot::TableId;
 use haypile_base::util::files::remove_if_there;
 use haypile_base::util::locked;
+use haypile_base::value::Blob;
 use haypile_commands::program::registry;
 use haypile_commands::types::dump::Reader;
 use haypile_engine::scheduler::messages::ReplicationSnapshot;
 use haypile_io::runtime::priority::give_way;
+use haypile_replication::to_redis::lists::Lists;
 use haypile_replication::to_redis::rdb_file::{NoteLarge, RdbContents};
+use haypile_storage::store::Row;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::Path;
@@ -30,11 +35,12 @@ const READ_BYTES: usize = 256 << 10;
 const FILE: &str = "copy-for-redis";
 
 /// A part of the copy.
-pub enum Part<N> {
+pub enum Part {
     /// The length of the copy. It comes first, and only if it was asked for.
     Length(u64),
     Bytes(Vec<u8>),
-    End(N),
+    /// With the long lists, if a stream follows.
+    End(Lists),
     Failed(String),
 }
 
@@ -55,63 +61,51 @@ pub struct Wanted {
     pub reader: Reader,
     /// The length must be known in advance, so the copy is written to a file first.
     pub length_first: bool,
-    /// Expired keys are included, because the stream will either delete them or extend their life.
-    pub keeps_expired: bool,
+    /// A stream follows. Expired keys are then included, because it will either delete them or extend their life.
+    pub has_stream: bool,
 }
 
-/// Begins to write a copy. `note` is called for each large value, and is returned in `Part::End`.
-pub fn begin<N: Note>(
-    cores: &Cores,
-    shards: Vec<ReplicationSnapshot>,
-    wanted: Wanted,
-    mut note: N,
-) -> io::Result<Receiver<Part<N>>> {
+/// Begins to write a copy.
+pub fn begin(cores: &Cores, shards: Vec<ReplicationSnapshot>, wanted: Wanted) -> io::Result<Receiver<Part>> {
     let libraries = registry::libraries();
     let functions = if libraries.iter().next().is_some() { libraries.dump() } else { Vec::new() };
     let (hash, reader) = (cores.node.hash, wanted.reader);
-    let now_ms = if wanted.keeps_expired { 0 } else { now_ms() };
+    let now_ms = if wanted.has_stream { 0 } else { now_ms() };
     let contents = RdbContents { shards, hash, now_ms, functions, reader };
     let dir = wanted.length_first.then(|| cores.node.data_dir.clone());
     let (give, take) = channel(PIECES_AHEAD);
     let write = move || {
         give_way(limits::COPY_NICE);
+        let mut lists = Lists::default();
+        let mut note = |table: TableId, name: &[u8], row: &Row| {
+            if wanted.has_stream
+                && let Some(list) = remembered(row)
+            {
+                lists.note(table, Blob::copied(name), list);
+            }
+        };
         let written = match dir {
-            None => contents.write(&mut |table, name, row| note.large(table, name, row), &mut |piece| {
-                give.blocking_send(Part::Bytes(piece)).is_ok()
-            }),
+            None => contents.write(&mut note, &mut |piece| give.blocking_send(Part::Bytes(piece)).is_ok()),
             Some(dir) => through_file(&dir, &contents, &mut note, &give),
         };
         // The receiver may have given up.
-        let _ = give.blocking_send(match written {
-            Ok(()) => Part::End(note),
-            Err(why) => Part::Failed(why),
-        });
+        let _ = give.blocking_send(written.map_or_else(Part::Failed, |()| Part::End(lists)));
     };
     std::thread::Builder::new().name("copy-to-redis".into()).spawn(write)?;
     Ok(take)
 }
 
-/// Collects what the caller needs to remember about large values.
-pub trait Note: Send + 'static {
-    fn large(&mut self, table: haypile_base::slot::TableId, name: &[u8], row: &haypile_storage::store::Row);
-}
-
-impl Note for () {
-    fn large(&mut self, _: haypile_base::slot::TableId, _: &[u8], _: &haypile_storage::store::Row) {}
-}
-
-fn through_file<N: Note>(
+fn through_file(
     dir: &Path,
     contents: &RdbContents,
-    note: &mut N,
-    give: &Sender<Part<N>>,
+    note: &mut NoteLarge<'_>,
+    give: &Sender<Part>,
 ) -> Result<(), String> {
     let said = |error: io::Error| format!("writing the copy to a file: {error}");
     let mut file = nameless(dir).map_err(said)?;
     let mut out = BufWriter::new(&mut file);
     let mut failed = None;
-    let large: &mut NoteLarge<'_> = &mut |table, name, row| note.large(table, name, row);
-    let written = contents.write(large, &mut |piece| {
+    let written = contents.write(note, &mut |piece| {
         failed = out.write_all(&piece).err();
         failed.is_none() && !give.is_closed()
     });

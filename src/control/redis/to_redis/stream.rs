@@ -40,7 +40,7 @@ const MULTI_MAX_BYTES: u64 = 1 << 30;
 /// The point at which a copy ends and its stream begins.
 pub struct Moment {
     /// By shard.
-    ends: Vec<Lsn>,
+    pub ends: Vec<Lsn>,
     /// The last records of the slots.
     positions: FxHashMap<(TableId, haypile_base::slot::Slot), u64>,
     /// `Placements::count` at that time.
@@ -57,10 +57,6 @@ impl Moment {
             placed,
             libraries: registry::libraries(),
         }
-    }
-
-    pub fn ends(&self) -> &[Lsn] {
-        &self.ends
     }
 }
 
