@@ -1,7 +1,7 @@
 //! Connects automatic rebalancing (`haypile_cluster::balance`) to the registry. Every node announces its
 //! setting, its starts and its shutdown there, and the cluster leader takes the steps.
 
-use super::{Cluster, health};
+use super::{All, Cluster, health};
 use crate::common::blocking::blocking;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Rebalance;
@@ -13,9 +13,7 @@ use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::Map;
 use haypile_cluster::orders::pin;
 use haypile_cluster::plan::Plan;
-use haypile_cluster::registry::Found;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -23,8 +21,6 @@ use tokio::time::{sleep, timeout};
 /// How long a node that shuts down waits for the cluster leader to cancel the leader transfers to it.
 const CANCEL_WAIT: Duration = Duration::from_millis(1_500);
 const CANCEL_POLL_EVERY: Duration = Duration::from_millis(20);
-
-type All = BTreeMap<String, Found>;
 
 #[derive(Default)]
 pub struct Balancing {
@@ -63,7 +59,7 @@ pub async fn announce_shutdown(cluster: &Cluster) -> Result<(), String> {
     announce(cluster, &found).await?;
     let is_target = || {
         let stored = cluster.stored.borrow();
-        stored.map.iter().flat_map(Map::groups).any(|(group, _)| group.heir.as_ref() == Some(&cluster.id))
+        stored.groups().any(|(group, _)| group.heir.as_ref() == Some(&cluster.id))
     };
     let cancelled = async {
         while is_target() {

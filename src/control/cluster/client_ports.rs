@@ -1,12 +1,11 @@
 //! Publishes this node's ports for cluster clients in the registry, learns those of the other nodes, and gives
 //! the cores the view that CLUSTER SLOTS shows.
 
-use super::Cluster;
+use super::{All, Cluster};
 use haypile_base::slot::assignment::Peer;
 use haypile_base::slot::{CLUSTER_SLOTS, set};
 use haypile_cluster::entries::{CLIENT_PORTS, NODES, from_json, to_json};
 use haypile_cluster::map::FIRST;
-use haypile_cluster::registry::Found;
 use haypile_cluster::topology::Topology;
 use haypile_engine::routing::cluster_view::{ClientPorts, ClusterView, KnownNode, SlotRange};
 use std::collections::BTreeMap;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 
 impl Cluster {
     /// Brings the registry's entry of this node up to date, and stores the entries of all nodes.
-    pub(super) async fn exchange_ports(&self, found: &BTreeMap<String, Found>) -> Result<(), String> {
+    pub(super) async fn exchange_ports(&self, found: &All) -> Result<(), String> {
         let own = ClientPorts::of(&self.cores.config(), &self.cores.node.map());
         let key = format!("{CLIENT_PORTS}{}", self.id);
         let there = found.get(&key).map(|there| &there.value[..]);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The other nodes that have a copy of one of these slots, or are getting one.
 pub fn other_copies(cluster: &Cluster, slots: &TableSlots) -> BTreeSet<Peer> {
     let (stored, peers) = (cluster.stored.borrow(), cluster.peers());
-    let groups = stored.map.iter().flat_map(Map::groups);
+    let groups = stored.groups();
     let groups = groups.filter(|(group, has)| slots.get(&group.table).is_some_and(|of| !of.is_disjoint(has)));
     let others = groups.flat_map(|(group, _)| group.copies()).filter(|node| **node != cluster.id);
     others.filter_map(|node| Some(Peer::clone(peers.get(node)?))).collect()
@@ -25,7 +25,7 @@ pub fn other_copies(cluster: &Cluster, slots: &TableSlots) -> BTreeSet<Peer> {
 pub(super) fn count(cluster: &Cluster) {
     let stored = cluster.stored.borrow();
     let (mut copies, mut primaries) = (ClusterCopies::default(), BTreeMap::<NodeId, TableSlots>::new());
-    for (group, slots) in stored.map.iter().flat_map(Map::groups) {
+    for (group, slots) in stored.groups() {
         if let Ok(node) = group.primary.as_bytes().try_into() {
             set::add(primaries.entry(node).or_default(), group.table, slots);
         }

@@ -1,6 +1,6 @@
 //! Tells the cluster which of this node's copies are damaged, and keeps changes of the map from making that worse.
 
-use super::Cluster;
+use super::{All, Cluster};
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Layout;
 use haypile_base::slot::TableId;
@@ -9,8 +9,6 @@ use haypile_cluster::damage::{DamagedCopies, FINDINGS, Findings};
 use haypile_cluster::entries::to_json;
 use haypile_cluster::layout::collector;
 use haypile_cluster::map::ChangedGroups;
-use haypile_cluster::registry::Found;
-use std::collections::BTreeMap;
 
 pub fn findings(cluster: &Cluster) -> Findings {
     let report = cluster.cores.published.damage.get();
@@ -33,7 +31,7 @@ pub fn for_vote(cluster: &Cluster) -> TableSlots {
 }
 
 /// Writes this node's findings, unless the registry has them.
-pub async fn announce(cluster: &Cluster, found: &BTreeMap<String, Found>) -> Result<(), String> {
+pub async fn announce(cluster: &Cluster, found: &All) -> Result<(), String> {
     let own = findings(cluster);
     let (key, text) = (format!("{FINDINGS}{}", cluster.id), to_json(&own));
     if found.get(&key).map_or(own == Findings::default(), |there| there.value == text.as_bytes()) {

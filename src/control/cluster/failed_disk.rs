@@ -9,7 +9,6 @@ use crate::slots::to_shard;
 use haypile_base::invariant;
 use haypile_base::slot::assignment::{Assignment, Role};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
-use haypile_cluster::map::Map;
 use haypile_engine::routing::spread::DiskSpread;
 use std::rc::Rc;
 use std::time::Duration;
@@ -130,7 +129,7 @@ async fn step(cluster: &Cluster) -> Result<(), String> {
 /// The slots on failed disks of which this node is the primary in no table. `own`: those that it serves.
 fn led_by_others(cluster: &Cluster, own: &TableSlots) -> SlotSet {
     let (mut slots, stored) = (cluster.cores.failed_slots(), cluster.stored.borrow());
-    let led = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    let led = stored.groups().filter(|(group, _)| group.primary == cluster.id);
     for kept in led.map(|(_, slots)| slots).chain(own.values()) {
         slots.retain(|slot| !kept.contains(slot));
     }

@@ -32,7 +32,7 @@ pub fn check(cluster: &Cluster, own: &TableSlots, until_ms: u64) {
         "slots that were given up are not served: {:?}",
         member.promises()
     );
-    for (group, slots) in stored.map.iter().flat_map(Map::groups) {
+    for (group, slots) in stored.groups() {
         let meets = |all: &TableSlots| all.get(&group.table).is_some_and(|of| !of.is_disjoint(slots));
         invariant!(
             !meets(&stored.dropped) || group.copies().all(|node| *node != cluster.id),

@@ -7,7 +7,7 @@ use super::Cluster;
 use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_cluster::lease::LEASE_MS;
-use haypile_cluster::map::{Map, ReplicaGroup};
+use haypile_cluster::map::ReplicaGroup;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -49,7 +49,7 @@ async fn give_up(cluster: &Cluster, slots: TableSlots) {
 /// Of each group that this node leads.
 fn lease_ends(cluster: &Cluster) -> Vec<u64> {
     let (stored, lease) = (cluster.stored.borrow(), cluster.lease.borrow());
-    let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    let own = stored.groups().filter(|(group, _)| group.primary == cluster.id);
     own.map(|(group, _)| lease.until_ms(&cluster.id, group.voters())).collect()
 }
 
@@ -65,7 +65,7 @@ pub fn lapsed(cluster: &Cluster) -> TableSlots {
         let is_answered = group.has_majority(|voter| !silent.contains(voter));
         if is_answered { end_ms.saturating_add(GRACE_MS) <= now_ms } else { end_ms <= now_ms + AHEAD_MS }
     };
-    let groups = stored.map.iter().flat_map(Map::groups);
+    let groups = stored.groups();
     for (group, slots) in groups.filter(|(group, _)| group.primary == cluster.id && has_lapsed(group)) {
         set::add(&mut all, group.table, slots);
     }

@@ -3,7 +3,7 @@
 //! Having one leader only avoids conflicts. Two leaders do no harm, because a map is written only over the
 //! one that it was derived from.
 
-use super::{Cluster, planning};
+use super::{All, Cluster, planning};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::{invariant, sometimes};
@@ -42,8 +42,6 @@ const VOTE_WAIT: Duration = Duration::from_secs(3);
 /// More epochs than can have been used since the backup from which a registry was restored. No epoch may be
 /// used twice.
 const LOST_EPOCHS_MAX: u32 = 1_000;
-
-type All = BTreeMap<String, Found>;
 
 #[derive(Default)]
 pub struct Manager {
@@ -125,8 +123,7 @@ impl Manager {
         let table = found.get(TABLE).ok_or("the registry has no table")?;
         let table: Table = from_json("the table", &table.value)?;
         let boot_ms = boot_ms();
-        let alive: BTreeSet<String> =
-            cluster.member.borrow().heartbeats(boot_ms).map(|heartbeat| heartbeat.from.clone()).collect();
+        let alive = cluster.heard();
         let is_there = |(id, _): &(String, _)| *id == cluster.id || alive.contains(id);
         let nodes = entries(found)?.into_iter().filter(is_there).map(|(id, entry)| (id, entry.start));
         let nodes: Vec<(String, String)> = nodes.collect();
@@ -240,8 +237,7 @@ async fn elect(cluster: &Rc<Cluster>, map: &Map, call: VoteRequest) -> Result<bo
         groups().all(|(group, _)| group.primary == call.against && group.start == call.start),
         "the voters await the end of the lease of the primary that is replaced: {call:?}"
     );
-    let alive: BTreeSet<String> =
-        cluster.member.borrow().heartbeats(boot_ms()).map(|heartbeat| heartbeat.from.clone()).collect();
+    let alive = cluster.heard();
     let voters: BTreeSet<&String> = groups().flat_map(|(group, _)| group.voters()).collect();
     let asked = voters.into_iter().filter(|node| **node == cluster.id || alive.contains(*node)).cloned();
     let would = ask_all(cluster, asked.collect(), ClusterRequest::Would(call.clone()), PRE_VOTE_WAIT).await;

@@ -103,7 +103,7 @@ fn is_giving(cluster: &Cluster) -> bool {
     let gives = |(group, _): (&ReplicaGroup, &SlotSet)| {
         group.primary == cluster.id && (group.heir.is_some() || !group.next.is_empty())
     };
-    cluster.stored.borrow().map.iter().flat_map(Map::groups).any(gives)
+    cluster.stored.borrow().groups().any(gives)
 }
 
 /// The delay after a failed change. Often the only cause was a concurrent change of the map. But clients may
@@ -377,7 +377,7 @@ async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) 
 /// Describes for operators the leader transfers that are waiting for their target.
 fn waiting(cluster: &Cluster) -> Vec<String> {
     let (stored, replicas) = (cluster.stored.borrow(), cluster.moves.changes.replicas.nodes());
-    let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    let own = stored.groups().filter(|(group, _)| group.primary == cluster.id);
     let member = cluster.member.borrow();
     let impairment = |node: &String| {
         member.heartbeats(boot_ms()).find(|heartbeat| heartbeat.from == *node)?.report.as_ref()?.impairment()

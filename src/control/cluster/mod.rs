@@ -81,7 +81,7 @@ use haypile_cluster::member::{Disk, Heartbeat, Member};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
 use haypile_cluster::overload::Overload;
 use haypile_cluster::placement;
-use haypile_cluster::registry::AnyRegistry;
+use haypile_cluster::registry::{AnyRegistry, Found};
 use haypile_cluster::roles::LocalNode;
 use haypile_cluster::space::{Sizes, Space};
 use haypile_commands::acl::users::{self, NamedTable};
@@ -112,6 +112,9 @@ const PEER_POLL_EVERY: Duration = Duration::from_millis(20);
 
 const LEFT_OUT: &str =
     "the cluster has begun without the data of this node, which keeps it and takes no part";
+
+/// All entries of the registry, by key.
+type All = BTreeMap<String, Found>;
 
 pub struct Cluster {
     pub cores: Rc<Cores>,
@@ -356,9 +359,14 @@ impl Cluster {
         others.filter_map(|(id, address)| Some((id.clone(), Arc::new(Peer::parse(address)?)))).collect()
     }
 
+    /// The other nodes whose heartbeats arrive.
+    fn heard(&self) -> BTreeSet<String> {
+        self.member.borrow().heartbeats(boot_ms()).map(|said| said.from.clone()).collect()
+    }
+
     fn heartbeat(&self) -> Heartbeat {
         let (member, stored, now_ms) = (self.member.borrow(), self.stored.borrow(), boot_ms());
-        let groups = stored.map.iter().flat_map(Map::groups).map(|(group, _)| group);
+        let groups = stored.groups().map(|(group, _)| group);
         let is_voter = |group: &&ReplicaGroup| group.voters().any(|voter| *voter == self.id);
         let copied = groups.filter(|group| is_voter(group) && group.primary != self.id);
         let primaries: BTreeSet<&String> = copied.map(|group| &group.primary).collect();
@@ -535,7 +543,7 @@ impl Cluster {
     /// Publishes the epochs for CLUSTER INFO and related commands.
     fn show_epochs(&self) {
         let stored = self.stored.borrow();
-        let own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == self.id);
+        let own = stored.groups().filter(|(group, _)| group.primary == self.id);
         let own = own.map(|(group, _)| group.epoch).max();
         self.cores.published.set_epochs(stored.map.as_ref().map_or(0, Map::epoch), own.unwrap_or(0));
     }
@@ -596,7 +604,7 @@ impl Cluster {
 
     fn new_terms_of(&self, slots: &TableSlots) -> NewTerms {
         let (stored, led, mut terms) = (self.stored.borrow(), self.restart.led(), NewTerms::new());
-        for (group, of) in stored.map.iter().flat_map(Map::groups) {
+        for (group, of) in stored.groups() {
             let Some(slots) = slots.get(&group.table).filter(|slots| !of.is_disjoint(slots)) else {
                 continue;
             };
@@ -638,7 +646,7 @@ impl Cluster {
         let is_meant = |(group, of): &(&ReplicaGroup, &SlotSet)| {
             slots.get(&group.table).is_some_and(|slots| !of.is_disjoint(slots))
         };
-        let groups = stored.map.iter().flat_map(Map::groups).filter(is_meant);
+        let groups = stored.groups().filter(is_meant);
         let until_ms = groups.map(|(group, _)| match group.primary == self.id {
             true => lease.until_ms(&self.id, group.voters()),
             false => 0,

@@ -49,8 +49,7 @@ fn cores_cpu_s() -> BTreeMap<String, f64> {
 }
 
 async fn compare(cluster: &Rc<Cluster>, cores_work: bool) {
-    let heard = cluster.member.borrow().heartbeats(boot_ms()).map(|said| said.from.clone()).collect();
-    let others: Vec<Health> = health_of(cluster, heard).await.into_values().collect();
+    let others: Vec<Health> = health_of(cluster, cluster.heard()).await.into_values().collect();
     let (own, now_ms) = (health::now(cluster), boot_ms());
     let mut overload = cluster.overload.borrow_mut();
     let was_on = overload.is_on(now_ms);

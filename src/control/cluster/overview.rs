@@ -5,7 +5,7 @@ pub(super) mod clients;
 mod presence;
 pub mod top;
 
-use super::{Cluster, damage, health};
+use super::{All, Cluster, damage, health};
 use haypile_base::clock::boot_ms;
 use haypile_base::config::Fsync;
 use haypile_base::disk_budget::DiskBudget;
@@ -16,7 +16,6 @@ use haypile_base::slot::{Slot, TableId};
 use haypile_cluster::entries::Table;
 use haypile_cluster::member::Disk;
 use haypile_cluster::overview::{Arriving, Overview, Report, SeenNode};
-use haypile_cluster::registry::Found;
 use haypile_cluster::space::Space;
 use haypile_cluster::usage::Usage;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
@@ -24,7 +23,6 @@ use haypile_frontend::admin::process;
 use haypile_replication::protocol::status::{Link, PrimaryLinkStatus, SlotCounts};
 use haypile_storage::disks::Space as DiskSpace;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,7 +47,7 @@ pub struct Measured {
     durable: RefCell<Vec<u64>>,
     report: RefCell<Option<Report>>,
     /// The content of the registry at the last read.
-    found: RefCell<Arc<BTreeMap<String, Found>>>,
+    found: RefCell<Arc<All>>,
     /// When the registry was last read.
     read_ms: Cell<Option<u64>>,
     /// How many transactions are in doubt here, and a line about each of the oldest.
@@ -91,7 +89,7 @@ impl Measured {
         lines.map(|line| format!("{own}: {line}")).collect()
     }
 
-    pub fn note_found(&self, found: Arc<BTreeMap<String, Found>>) {
+    pub fn note_found(&self, found: Arc<All>) {
         *self.found.borrow_mut() = found;
     }
 }
@@ -197,8 +195,7 @@ fn report(cluster: &Cluster, total: &CoreStats, space: DiskSpace, usage: Usage) 
     let SlotCounts { links, followed: replicated, leaving, .. } = slots;
     let own = set::count(&cluster.roles.assigned().own()) as u64;
     let complete = links.iter().filter(|(of, _)| of.link == Link::Connected && of.complete);
-    let missing = |of: &TableSlots| of.values().map(|slots| slots.len() as u64).sum::<u64>();
-    let copies = complete.map(|(of, slots)| slots.saturating_sub(missing(&of.missing))).sum();
+    let copies = complete.map(|(of, slots)| slots.saturating_sub(set::count(&of.missing) as u64)).sum();
     let epoch = cluster.epoch();
     Report {
         version: env!("CARGO_PKG_VERSION").into(),

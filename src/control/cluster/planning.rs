@@ -3,7 +3,7 @@
 //!
 //! The registry records since when each node is silent, so a new leader continues the count.
 
-use super::{Cluster, balancing};
+use super::{All, Cluster, balancing};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_base::config::Layout;
 use haypile_base::slot::set;
@@ -21,13 +21,12 @@ use haypile_cluster::member::{Disk, Heartbeat};
 use haypile_cluster::orders::too_many_silent;
 use haypile_cluster::placement::{Node, NodeState};
 use haypile_cluster::plan::{Plan, Step, plan};
-use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::registry::NEW;
 use haypile_cluster::requests::PlacementRequests;
 use haypile_cluster::voters::{self, describe_drained, slots_needing};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-type All = BTreeMap<String, Found>;
 /// The silent nodes, with the time since when in milliseconds since 1970.
 type Since = BTreeMap<String, u64>;
 

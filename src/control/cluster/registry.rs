@@ -4,9 +4,9 @@
 
 use super::manager::{self, Manager};
 use super::{
-    Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks, full_syncs,
-    health, heartbeats, lapses, membership, overload, overview, restart, saved, shard_balance, shared,
-    step_down, unwritten_log, votes,
+    All, Cluster, LEFT_OUT, PEER_WAIT, ask_on, balancing, copies, damage, failed_disk, full_disks,
+    full_syncs, health, heartbeats, lapses, membership, overload, overview, restart, saved, shard_balance,
+    shared, step_down, unwritten_log, votes,
 };
 use crate::common::blocking::blocking;
 use haypile_base::clock::boot_ms;
@@ -20,7 +20,7 @@ use haypile_cluster::entries::{
 use haypile_cluster::inventory::Inventory;
 use haypile_cluster::map::{FIRST, Map};
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
-use haypile_cluster::registry::{Found, NEW};
+use haypile_cluster::registry::NEW;
 use haypile_cluster::topology::Topology;
 use haypile_cluster::voters;
 use haypile_io::peer::{CONNECT_WAIT, PeerNode, is_own_address};
@@ -41,8 +41,6 @@ const SPACE_EVERY_MS: u64 = 10_000;
 const REPORT_EVERY_MS: u64 = 2_000;
 
 const LOST: &str = "it knows nothing of the cluster that this node is in";
-
-type All = BTreeMap<String, Found>;
 
 struct Poller {
     cluster: Rc<Cluster>,

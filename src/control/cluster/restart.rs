@@ -95,13 +95,8 @@ fn slots_of<'g>(groups: impl IntoIterator<Item = &'g (&'g ReplicaGroup, SlotSet)
 
 /// The slots that the map gives to this node, and that it must not serve.
 pub fn unconfirmed(cluster: &Cluster) -> TableSlots {
-    cluster
-        .stored
-        .borrow()
-        .map
-        .as_ref()
-        .map(|map| slots_of(&unconfirmed_groups(cluster, map)))
-        .unwrap_or_default()
+    let Some(map) = &cluster.stored.borrow().map else { return TableSlots::new() };
+    slots_of(&unconfirmed_groups(cluster, map))
 }
 
 /// Those for which its heartbeats ask for an election.

@@ -1,15 +1,13 @@
 //! What backups, restores and standbys need of this node's cluster.
 
-use super::Cluster;
 use super::shared::saved_settings;
+use super::{All, Cluster};
 use dial::refusal::NOT_JOINED;
 use haypile_base::limits::standby::WORK_WAIT;
 use haypile_base::slot::TableId;
 use haypile_cluster::backups::{Description, SavedTable, Settings};
 use haypile_cluster::entries::Table;
-use haypile_cluster::registry::Found;
 use haypile_cluster::standby;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -83,10 +81,7 @@ pub(super) fn keep_logs_at_start(cluster: &Cluster) {
 }
 
 /// Retains the logs as far back as the cluster's standbys need them.
-pub(super) async fn keep_logs_for_standbys(
-    cluster: &Cluster,
-    found: &BTreeMap<String, Found>,
-) -> Result<(), String> {
+pub(super) async fn keep_logs_for_standbys(cluster: &Cluster, found: &All) -> Result<(), String> {
     let reports = standby::reports(found)?;
     let has_standbys = !reports.is_empty();
     keep_logs_from(cluster, reports.into_iter().map(|mut report| report.logs.remove(&cluster.id)));
@@ -101,9 +96,7 @@ pub(super) async fn keep_logs_for_standbys(
 /// `from` has the LSNs of each standby, by shard. A standby whose last cut lacked this node may need any of its records.
 fn keep_logs_from(cluster: &Cluster, from: impl IntoIterator<Item = Option<Vec<u64>>>) {
     let (replicas, all) = (&cluster.moves.changes.replicas, || vec![0; cluster.cores.shards().count()]);
-    replicas
-        .for_backups
-        .borrow_mut()
-        .keep_for_standbys(from.into_iter().map(|from| from.unwrap_or_else(all)).collect());
+    replicas.for_backups.borrow_mut().standbys =
+        from.into_iter().map(|from| from.unwrap_or_else(all)).collect();
     replicas.retain_logs();
 }

@@ -5,7 +5,6 @@
 use super::membership::{await_low_lag, change_groups, own_groups};
 use super::step_down::next_groups;
 use super::{Cluster, PEER_WAIT, balancing};
-use haypile_base::clock::boot_ms;
 use haypile_base::slot::set;
 use haypile_cluster::map::ChangedGroups;
 use haypile_cluster::messages::{ClusterRequest, ClusterResponse};
@@ -103,9 +102,7 @@ fn remaining_replicas(cluster: &Cluster) -> Vec<String> {
 /// Waits until the other nodes have applied the new map. Until then they forward commands to this node, and may have no
 /// link to a new primary, so that its majority depends on this node.
 async fn await_others(cluster: &Rc<Cluster>) {
-    let (epoch, now_ms) = (cluster.epoch(), boot_ms());
-    let mut behind: VecDeque<String> =
-        cluster.member.borrow().heartbeats(now_ms).map(|heartbeat| heartbeat.from.clone()).collect();
+    let (epoch, mut behind) = (cluster.epoch(), VecDeque::from_iter(cluster.heard()));
     // In turns, since the heartbeat brings the map, and a slow node must not keep it from the others.
     while let Some(node) = behind.pop_front() {
         let beat = ClusterRequest::Beat(Box::new(cluster.heartbeat()));

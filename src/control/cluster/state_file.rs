@@ -1,6 +1,7 @@
 //! The file `cluster.json`: the cluster state that a node must remember across restarts. The data directory's
 //! `FORMAT.md` describes it.
 
+use crate::common::blocking::blocking_io;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
 use haypile_base::util::files::{at_path, if_there};
@@ -10,12 +11,12 @@ use haypile_cluster::member::VoteRequest;
 use haypile_engine::routing::cluster_view::ClientPorts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 const FORMAT: u32 = 1;
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ClusterFile {
     format: u32,
     /// The cluster's id. Empty if the node has not joined one.
@@ -48,23 +49,10 @@ pub struct ClusterFile {
     pub(super) has_standbys: bool,
 }
 
-impl Default for ClusterFile {
-    fn default() -> ClusterFile {
-        let (cluster, whole, nodes) = (String::new(), String::new(), BTreeMap::new());
-        ClusterFile {
-            format: FORMAT,
-            cluster,
-            whole,
-            map: None,
-            promises: Vec::new(),
-            nodes,
-            names_tables: false,
-            dropped: TableSlots::new(),
-            placed_by_hand: SlotSet::new(),
-            client_ports: BTreeMap::new(),
-            distributes: false,
-            has_standbys: false,
-        }
+impl ClusterFile {
+    /// The replica groups of the map, with their slots.
+    pub fn groups(&self) -> impl Iterator<Item = (&ReplicaGroup, &SlotSet)> {
+        self.map.iter().flat_map(Map::groups)
     }
 }
 
@@ -74,7 +62,7 @@ pub fn path(data_dir: &Path) -> PathBuf {
 
 pub fn read(file: &Path) -> Result<ClusterFile, String> {
     let Some(text) = if_there(fs::read(file)).map_err(at_path(file))? else {
-        return Ok(ClusterFile::default());
+        return Ok(ClusterFile { format: FORMAT, ..ClusterFile::default() });
     };
     let stored: ClusterFile = from_json(&file.display().to_string(), &text)?;
     match stored.format {
@@ -123,9 +111,6 @@ pub fn other_members(
 /// The file is on disk when this returns.
 pub async fn write(file: &Path, stored: &ClusterFile) -> Result<(), String> {
     let (file, text) = (file.to_owned(), to_json(stored));
-    let written = tokio::task::spawn_blocking(move || atomic_file::replace(&file, text.as_bytes())).await;
-    written
-        .map_err(io::Error::other)
-        .flatten()
-        .map_err(|error| format!("writing cluster.json failed: {error}"))
+    let written = blocking_io(move || atomic_file::replace(&file, text.as_bytes())).await;
+    written.map_err(|why| format!("writing cluster.json failed: {why}"))
 }

@@ -6,10 +6,8 @@
 use super::membership::{is_far_behind, is_nearly_caught_up};
 use super::step_down::{CHECK_EVERY, FULL_FOR, RETRY, helps, well_nodes};
 use super::{Cluster, damage};
-use haypile_base::clock::boot_ms;
 use haypile_base::slot::set::SlotSet;
-use haypile_cluster::map::{Map, ReplicaGroup};
-use std::collections::BTreeSet;
+use haypile_cluster::map::ReplicaGroup;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -55,9 +53,8 @@ async fn needs_election(cluster: &Cluster) -> bool {
 
 /// Whether the others can elect a better primary for any of the slots that the map gives to this node, which does not vote.
 fn has_successor(cluster: &Cluster, is_fit: impl Fn((&ReplicaGroup, &SlotSet), &str) -> bool) -> bool {
-    let (stored, member, well) = (cluster.stored.borrow(), cluster.member.borrow(), well_nodes(cluster));
-    let heard: BTreeSet<&str> = member.heartbeats(boot_ms()).map(|said| &*said.from).collect();
-    let mut own = stored.map.iter().flat_map(Map::groups).filter(|(group, _)| group.primary == cluster.id);
+    let (stored, heard, well) = (cluster.stored.borrow(), cluster.heard(), well_nodes(cluster));
+    let mut own = stored.groups().filter(|(group, _)| group.primary == cluster.id);
     own.any(|(group, slots)| {
         group.has_majority(|voter| heard.contains(voter.as_str()))
             && group

@@ -12,7 +12,7 @@ use std::time::Instant;
 pub(crate) struct ForBackups {
     /// With when they were last asked for.
     asked: BTreeMap<Kind, (Vec<u64>, Instant)>,
-    standbys: Vec<Vec<u64>>,
+    pub(crate) standbys: Vec<Vec<u64>>,
 }
 
 impl ForBackups {
@@ -20,10 +20,6 @@ impl ForBackups {
     pub(crate) fn keep(&mut self, kind: Kind, from: Option<Vec<u64>>) {
         let from = from.or(self.asked.remove(&kind).map(|(from, _)| from));
         self.asked.extend(from.map(|from| (kind, (from, Instant::now()))));
-    }
-
-    pub(crate) fn keep_for_standbys(&mut self, from: Vec<Vec<u64>>) {
-        self.standbys = from;
     }
 
     pub(super) fn needs(&self, shard: ShardId) -> Option<Lsn> {

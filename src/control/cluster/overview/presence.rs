@@ -3,17 +3,16 @@
 //! The cluster leader decides which nodes are silent. Any node may write the event, because the leader may have
 //! an earlier version; compare-and-swap lets only one of them succeed.
 
-use crate::cluster::Cluster;
+use crate::cluster::{All, Cluster};
 use haypile_base::clock::{boot_ms, now_ms};
 use haypile_cluster::change::Event;
 use haypile_cluster::entries::{SILENT, entries, silent, to_json};
 use haypile_cluster::member::LEASE_GRANT_MS;
 use haypile_cluster::presence::{PRESENCE, PresenceLog};
-use haypile_cluster::registry::{Found, NEW};
-use std::collections::BTreeMap;
+use haypile_cluster::registry::NEW;
 
 /// Adds the events that the log lacks. `found` is the content of the registry at the last read.
-pub async fn note(cluster: &Cluster, found: &BTreeMap<String, Found>) -> Result<(), String> {
+pub async fn note(cluster: &Cluster, found: &All) -> Result<(), String> {
     // Events are only informational, so a damaged log begins anew.
     let before = PresenceLog::read(found).unwrap_or_default();
     let (silent, mut log) = (silent(found)?, before.clone());

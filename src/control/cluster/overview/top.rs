@@ -4,11 +4,9 @@ use crate::cluster::Cluster;
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;
 use dial::refusal::Refusal;
-use haypile_base::clock::boot_ms;
 use haypile_base::limits::hot_keys::{CONSOLE_RECORDING_MS, NODE_WAIT};
 use haypile_base::metrics::ranking::Rankings;
 use haypile_base::metrics::recording::{Recording, Subject};
-use haypile_cluster::member::LEASE_GRANT_MS;
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -49,8 +47,7 @@ async fn of_node(cluster: &Cluster, id: &str, duration_ms: u64) -> Result<Rankin
     if id == cluster.id {
         return own(&cluster.cores, duration_ms).await;
     }
-    if cluster.member.borrow().last_heartbeat(id).is_none_or(|(_, at_ms)| boot_ms() >= at_ms + LEASE_GRANT_MS)
-    {
+    if !cluster.heard().contains(id) {
         return Err("it is silent".into());
     }
     let ask = async {

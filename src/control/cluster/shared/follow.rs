@@ -1,15 +1,13 @@
 //! Keeps this node in step with the shared state that each poll of the registry shows.
 
 use super::{apply, edit, sync, users};
-use crate::cluster::Cluster;
+use crate::cluster::{All, Cluster};
 use haypile_base::clock::boot_ms;
 use haypile_base::error::ClientError;
 use haypile_base::limits::{SHARED_CHANGE_WAIT, SHARED_NODE_WAIT, SHARED_VALUE_MAX_BYTES};
 use haypile_cluster::entries::MAP;
-use haypile_cluster::registry::Found;
 use haypile_cluster::shared::state::Head;
 use haypile_commands::acl;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use tokio::time::{Instant, timeout};
 
@@ -18,7 +16,7 @@ const RETRY_MS: u64 = 2_000;
 
 /// Begins whatever is due. Only the first poll waits for it, so that a node serves its slots with the newest
 /// state. Later polls must go on, for elections.
-pub async fn follow(cluster: &Rc<Cluster>, found: &BTreeMap<String, Found>) -> Result<(), String> {
+pub async fn follow(cluster: &Rc<Cluster>, found: &All) -> Result<(), String> {
     let (shared, head) = (&cluster.shared, Head::read(found)?);
     let has_earlier_version = sync::note_nodes(cluster, found)?;
     let has_begun = found.contains_key(MAP);

@@ -31,7 +31,7 @@ struct Other {
 
 impl Other {
     fn is_heard(&self) -> bool {
-        self.cluster.member.borrow().heartbeats(boot_ms()).any(|heartbeat| heartbeat.from == self.id)
+        self.cluster.heard().contains(&self.id)
     }
 
     fn may_be_running(&self) -> bool {

@@ -1,13 +1,11 @@
 //! Brings this node and the registry to the same shared state. The callers hold `writing`.
 
 use super::{apply, blocking, libraries, peers};
-use crate::cluster::Cluster;
+use crate::cluster::{All, Cluster};
 use haypile_base::invariant;
 use haypile_cluster::entries::{CLUSTER, NEW_DEFAULTS, earlier_members, entries};
-use haypile_cluster::registry::Found;
 use haypile_cluster::shared::state::{Head, State};
 use haypile_cluster::shared::store;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +21,7 @@ pub struct Newest {
 }
 
 /// Notes the cluster's nodes, and returns whether a member has an earlier version.
-pub fn note_nodes(cluster: &Cluster, found: &BTreeMap<String, Found>) -> Result<bool, String> {
+pub fn note_nodes(cluster: &Cluster, found: &All) -> Result<bool, String> {
     let (shared, entries) = (&cluster.shared, entries(found)?);
     shared.has_earlier_version.set(!earlier_members(found)?.is_empty());
     let others = entries.into_iter().filter(|(id, _)| *id != cluster.id);
