@@ -25,6 +25,8 @@ use haypile_engine::scheduler::messages::{
 use std::rc::Rc;
 use std::sync::Arc;
 
+const NO_CLUSTER: ClientError = ClientError::fixed("ERR this node is in no cluster");
+
 pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, ask: ReplicationRequest) {
     if let Err(refused) = admit(hub, &ask) {
         return hub.cores.respond(from, ticket, CoreResponse::Replication(Reply::Error(refused)));
@@ -43,10 +45,10 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
             return later(hub, from, ticket, run);
         }
         ReplicationRequest::Cluster(request) => {
-            return later(hub, from, ticket, |hub| async move { ask_cluster(&hub, &request).await });
+            return later(hub, from, ticket, |hub| ask_cluster(hub, request));
         }
         ReplicationRequest::Registry(request) => {
-            return later(hub, from, ticket, |hub| async move { ask_registry(&hub, &request).await });
+            return later(hub, from, ticket, |hub| ask_registry(hub, request));
         }
         ReplicationRequest::Backup(request) => {
             return later(hub, from, ticket, |hub| ask_backups(hub, *request));
@@ -55,7 +57,7 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
             return later(hub, from, ticket, |hub| damage::answer(hub, comparer.clone(), args));
         }
         ReplicationRequest::Shared(request) => {
-            return later(hub, from, ticket, |hub| async move { ask_shared(&hub, request).await });
+            return later(hub, from, ticket, |hub| ask_shared(hub, request));
         }
         ReplicationRequest::Codis { table, ask } => {
             let run = move |hub: Rc<Hub>| async move { codis::run(&hub.codis, table, ask).await };
@@ -68,7 +70,10 @@ pub fn run(hub: &Rc<Hub>, comparer: &Rc<Comparer>, from: CoreId, ticket: u64, as
         ReplicationRequest::TopOfCluster { duration_ms } => {
             return record(hub, from, ticket, hub.cluster.clone(), duration_ms);
         }
-        ReplicationRequest::ClearHistory => clear_history(hub),
+        ReplicationRequest::ClearHistory => {
+            hub.upstream.clear_history();
+            Reply::Ok
+        }
         ReplicationRequest::CopyTable(table) => answer(copy_table(hub, table)),
         ReplicationRequest::Failover(plan) => return later(hub, from, ticket, |hub| fail_over(hub, plan)),
         ReplicationRequest::AbortFailover => {
@@ -142,36 +147,23 @@ fn record(hub: &Hub, from: CoreId, ticket: u64, cluster: Option<Rc<Cluster>>, du
     });
 }
 
-fn clear_history(hub: &Hub) -> Reply {
-    hub.upstream.clear_history();
-    Reply::Ok
-}
-
-async fn ask_cluster(hub: &Hub, request: &[u8]) -> Reply {
-    match &hub.cluster {
-        Some(cluster) => cluster.answer(request).await,
-        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
-    }
+async fn ask_cluster(hub: Rc<Hub>, request: Bytes) -> Reply {
+    let Some(cluster) = &hub.cluster else { return Reply::Error(NO_CLUSTER) };
+    cluster.answer(&request).await
 }
 
 async fn ask_backups(hub: Rc<Hub>, [request, payload]: [Bytes; 2]) -> Reply {
-    match &hub.cluster_backups {
-        Some(backups) => backups.answer(&request, payload).await,
-        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
-    }
+    let Some(backups) = &hub.cluster_backups else { return Reply::Error(NO_CLUSTER) };
+    backups.answer(&request, payload).await
 }
 
-async fn ask_shared(hub: &Hub, request: SharedRequest) -> Reply {
-    match &hub.cluster {
-        Some(cluster) => answer_shared(cluster, request).await,
-        None => Reply::Error(ClientError::fixed("ERR this node is in no cluster")),
-    }
+async fn ask_shared(hub: Rc<Hub>, request: SharedRequest) -> Reply {
+    let Some(cluster) = &hub.cluster else { return Reply::Error(NO_CLUSTER) };
+    answer_shared(cluster, request).await
 }
 
-async fn ask_registry(hub: &Hub, request: &[u8]) -> Reply {
-    let Some((registry, _)) = &hub.cores.node.cluster else {
-        return Reply::Error(ClientError::fixed("ERR this node is in no cluster"));
-    };
+async fn ask_registry(hub: Rc<Hub>, request: Bytes) -> Reply {
+    let Some((registry, _)) = &hub.cores.node.cluster else { return Reply::Error(NO_CLUSTER) };
     match registry.answer(request.to_vec()).await {
         Ok(reply) => Reply::bulk(reply),
         Err(why) => {

@@ -200,7 +200,7 @@ impl Hub {
             if let Some((registry, _)) = &self.cores.node.cluster {
                 registry.resign();
             }
-            self.moves.cancel();
+            self.moves.progress.cancel();
             self.codis.cancel();
             self.upstream.end();
             if let Some(roles) = &self.roles {

@@ -345,10 +345,7 @@ async fn replace_members(
 /// collects those afterwards. If the primary stays, that is not required: the writes may be waiting for the
 /// very copy that is being removed.
 async fn have_everything(cluster: &Cluster, map: &Map, changed: &ChangedGroups) {
-    let placed = cluster.cores.node.map();
-    let shards: BTreeSet<ShardId> = changed.keys().map(|(_, slot)| placed.shard_of(*slot)).collect();
-    let states = cluster.cores.states(&shards).await;
-    let ends: Vec<_> = shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect();
+    let ends = cluster.cores.ends_of(cluster.cores.shards_of(changed.keys().map(|(_, slot)| slot))).await;
     loop {
         let mut replicas = cluster.moves.changes.replicas.nodes();
         replicas.retain(|of| ends.iter().all(|(shard, upto)| of.applied[usize::from(shard.0)] >= *upto));

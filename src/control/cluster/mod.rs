@@ -553,7 +553,7 @@ impl Cluster {
             Some(change) => change,
             None => {
                 // A move of slots is in the way, and can be repeated later.
-                self.moves.cancel();
+                self.moves.progress.cancel();
                 self.moves.changes.begin().await.ok_or("other slots are changing hands")?
             }
         };

@@ -58,7 +58,7 @@ pub async fn run(cluster: Rc<Cluster>) {
         };
         has_begun = true;
         let is_wanted_by_others = || cluster.moves.changes.requests() != requests;
-        if is_wanted_by_others() || cluster.moves.is_running() || !is_calm(&cluster) {
+        if is_wanted_by_others() || cluster.moves.progress.is_running() || !is_calm(&cluster) {
             continue;
         }
         let after_failure = (4 * pause).min(PAUSE_MAX);

@@ -44,7 +44,7 @@ pub async fn run(cluster: Rc<Cluster>) {
 
 /// Hands slots to every node that can take some now. With `together`, it does so in one change.
 async fn give(cluster: &Rc<Cluster>, together: bool) -> Result<(), String> {
-    cluster.moves.cancel();
+    cluster.moves.progress.cancel();
     let change = cluster.moves.changes.begin().await.ok_or("other slots are changing hands")?;
     let mut late = BTreeMap::<String, String>::new();
     loop {

@@ -527,7 +527,7 @@ impl TableMoves {
         let mut state = self.state.lock().await;
         state.there = None;
         if state.slot_move.take().is_some() {
-            self.orders.moves.cancel();
+            self.orders.moves.progress.cancel();
         }
         self.connected.take();
         Reply::Int(i64::from(had))

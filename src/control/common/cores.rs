@@ -275,6 +275,12 @@ impl Cores {
         states.map(state).collect()
     }
 
+    /// The last LSN of each of these shards, behind the records that wait there.
+    pub async fn ends_of(&self, shards: BTreeSet<ShardId>) -> Vec<(ShardId, Lsn)> {
+        let states = self.states(&shards).await;
+        shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect()
+    }
+
     /// Like `states`, for all shards.
     pub async fn all_states(&self) -> impl Iterator<Item = (ShardId, Vec<SlotPosition>, Lsn)> {
         let states = self.states(&self.shards().collect()).await;
@@ -386,8 +392,7 @@ impl Cores {
     /// Waits until the records that this thread has sent so far are logged, and all logs that work are stable up to
     /// there. The records may wait long for a flush or for space. A caller that cannot wait for them uses `log_ends`.
     pub async fn sync_logs(&self) {
-        let ends = Vec::from_iter(self.all_states().await.map(|(shard, _, upto)| (shard, upto)));
-        self.sync_upto(&ends).await;
+        self.sync_upto(&self.ends_of(self.shards().collect()).await).await;
     }
 
     /// Waits until these logs are stable up to these LSNs. False if one of their disks has failed.

@@ -1,6 +1,6 @@
 //! Keeps this node from writing sorted sets in pages while an earlier release may have to read them.
 
-use super::blocking::blocking;
+use super::blocking::blocking_io;
 use super::node::NodeInfo;
 use haypile_base::paging;
 use std::fs::{self, File};
@@ -37,7 +37,7 @@ pub(crate) async fn end_automatic_paging(node: &NodeInfo, why: &'static str) {
 pub(super) async fn remove_file(node: &NodeInfo, file: &'static str) {
     let dir = node.data_dir.clone();
     let remove = move || fs::remove_file(dir.join(file)).and_then(|()| File::open(dir)?.sync_all());
-    if let Err(error) = blocking(move || remove().map_err(|error| error.to_string())).await {
+    if let Err(error) = blocking_io(remove).await {
         tracing::error!(error, file, "remove this file before the next start");
     }
 }

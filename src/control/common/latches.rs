@@ -132,23 +132,13 @@ pub fn request(
     let (granted, waited) = oneshot::channel();
     tokio::task::spawn_local(async move {
         // If the caller is gone, dropping the latches releases them.
-        let _ = granted.send(latch(cores, number, names, exclusive).await);
+        let _ = granted.send(latch(0, cores, number, names, exclusive).await);
     });
     waited
 }
 
-/// Acquires latches. `number`: a new ticket.
+/// Acquires latches. `number`: a new ticket. With a `conn` other than 0 it waits for all commands, as those of clients do.
 pub async fn latch(
-    cores: Rc<Cores>,
-    number: u64,
-    names: BTreeMap<ShardId, LatchTarget>,
-    exclusive: bool,
-) -> Latches {
-    latch_for(0, cores, number, names, exclusive).await
-}
-
-/// Like `latch`. With a `conn` other than 0 it waits for all commands, as those of clients do.
-pub(crate) async fn latch_for(
     conn: u64,
     cores: Rc<Cores>,
     number: u64,

@@ -16,44 +16,31 @@ pub type Messages = Arc<[Publication]>;
 
 pub struct Relay {
     cores: Rc<Cores>,
-    links: Links,
+    /// The links to replicas.
+    links: RefCell<Vec<Sender<Messages>>>,
 }
 
 /// How many batches may wait for one link. A link takes all at once, and itself drops what
 /// its replica is too slow for, so this many wait only if the thread is overloaded.
 const WAITING_MAX: usize = 1 << 16;
 
-/// The links to replicas.
-#[derive(Default)]
-struct Links(RefCell<Vec<Sender<Messages>>>);
-
-impl Links {
-    fn add(&self) -> Receiver<Messages> {
-        let (link, messages) = channel(WAITING_MAX);
-        self.0.borrow_mut().push(link);
-        messages
-    }
-
-    fn pass_on(&self, messages: &Messages) {
-        let has_ended =
-            |link: &Sender<Messages>| matches!(link.try_send(messages.clone()), Err(TrySendError::Closed(_)));
-        self.0.borrow_mut().retain(|link| !has_ended(link));
-    }
-}
-
 impl Relay {
     pub fn new(cores: Rc<Cores>) -> Relay {
-        Relay { cores, links: Links::default() }
+        Relay { cores, links: RefCell::default() }
     }
 
     /// Passes messages on to the replicas.
     pub fn pass_on(&self, messages: &Messages) {
-        self.links.pass_on(messages);
+        let has_ended =
+            |link: &Sender<Messages>| matches!(link.try_send(messages.clone()), Err(TrySendError::Closed(_)));
+        self.links.borrow_mut().retain(|link| !has_ended(link));
     }
 
     /// Returns a receiver for all messages that are passed on from now on.
     pub fn subscribe(&self) -> Receiver<Messages> {
-        self.links.add()
+        let (link, messages) = channel(WAITING_MAX);
+        self.links.borrow_mut().push(link);
+        messages
     }
 
     /// Delivers messages of the primary to this node's subscribers and to its own replicas.
@@ -68,15 +55,17 @@ impl Relay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::testing::cores;
 
     #[test]
     fn a_link_that_comes_late_misses_nothing_up_to_a_bound_and_one_that_has_ended_is_forgotten() {
-        let links = Links::default();
-        let mut late = links.add();
-        drop(links.add());
+        let dir = tempfile::tempdir().unwrap();
+        let relay = Relay::new(cores(dir.path()));
+        let mut late = relay.subscribe();
+        drop(relay.subscribe());
         let messages: Messages = Arc::new([]);
-        (0..WAITING_MAX + 1).for_each(|_| links.pass_on(&messages));
+        (0..WAITING_MAX + 1).for_each(|_| relay.pass_on(&messages));
         assert_eq!(std::iter::from_fn(|| late.try_recv().ok()).count(), WAITING_MAX);
-        assert_eq!(links.0.borrow().len(), 1);
+        assert_eq!(relay.links.borrow().len(), 1);
     }
 }

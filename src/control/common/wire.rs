@@ -72,13 +72,9 @@ impl Wire {
         self.out.iter().map(Bytes::len).sum::<usize>() + self.encoder.len()
     }
 
-    fn has_unsent(&self) -> bool {
-        !self.out.is_empty() || !self.encoder.is_empty()
-    }
-
     /// Waits until something can be read, or written if something is queued.
     pub async fn ready(&self) -> io::Result<()> {
-        self.stream.ready(self.has_unsent()).await
+        self.stream.ready(!self.out.is_empty() || !self.encoder.is_empty()).await
     }
 
     /// Reads what has arrived. False if there was nothing.

@@ -67,9 +67,7 @@ fn sources(hub: &Hub, slots: &TableSlots) -> BTreeSet<Peer> {
         return other_copies(cluster, slots);
     }
     let mut replicas = hub.replicas.nodes();
-    replicas.retain(|replica| {
-        !replica.is_redis && replica.slots.as_ref().is_none_or(|has| set::meet(has, slots))
-    });
+    replicas.retain(|replica| replica.slots.as_ref().is_none_or(|has| set::meet(has, slots)));
     let primary = hub.upstream.link_status().filter(|link| !link.is_redis);
     let of_slots = hub.cores.node.assigned().map(|roles| roles.replicated()).unwrap_or_default();
     let of_slots =

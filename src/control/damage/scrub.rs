@@ -4,7 +4,7 @@
 use super::compare::Comparer;
 use super::shard::{self, on_store};
 use super::{contain, logs, pace};
-use crate::common::blocking::blocking;
+use crate::common::blocking::{blocking, blocking_io};
 use crate::common::cores::Cores;
 use crate::hub::Hub;
 use haypile_base::clock::now_ms;
@@ -89,8 +89,7 @@ async fn recall(cores: &Cores) -> Saved {
 async fn save(cores: &Cores, saved: &Saved) {
     let (path, text) =
         (cores.node.data_dir.join(FILE), toml::to_string(saved).expect("numbers are always TOML"));
-    let write = move || atomic_file::replace(&path, text.as_bytes()).map_err(|error| error.to_string());
-    if let Err(why) = blocking(write).await {
+    if let Err(why) = blocking_io(move || atomic_file::replace(&path, text.as_bytes())).await {
         tracing::warn!(why, "{FILE} cannot be written: a restart forgets how far the scrub is");
     }
 }

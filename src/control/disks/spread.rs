@@ -162,7 +162,7 @@ impl Spreader<'_> {
             return Ok(Step::Waits("waiting: the archive is sent a new base"));
         }
         let is_calm = self.hub.cluster.as_ref().is_none_or(|cluster| cluster::is_calm(cluster));
-        let is_free = is_calm && !moves.is_running() && !failover.is_under_way();
+        let is_free = is_calm && !moves.progress.is_running() && !failover.is_under_way();
         let Some(change) = is_free.then(|| moves.changes.begin_if_free()).flatten() else {
             return Ok(Step::Waits("waiting: slots are changing hands, or a replica is behind"));
         };

@@ -3,7 +3,7 @@
 use super::attached::AttachedReplica;
 use crate::common::cores::Cores;
 use crate::common::log_reader::{LogCursor, ReadEnd};
-use haypile_base::slot::ShardId;
+use haypile_base::slot::{ShardId, set};
 use haypile_replication::protocol::position::SlotName;
 use haypile_replication::protocol::primary::LogRecord;
 use rustc_hash::FxHashMap;
@@ -38,8 +38,7 @@ impl ReplicaLag {
             let is_complete = matches!(read, Ok(ReadEnd::UpTo(lsn)) if lsn >= upto);
             if !is_complete {
                 let unknown = replica.facts.behind.max(1);
-                let all = replica.slots.iter().flat_map(|slots| slots.iter());
-                let all = all.flat_map(|(table, slots)| slots.iter().map(|slot| (*table, *slot)));
+                let all = replica.slots.as_deref().into_iter().flat_map(set::each);
                 let map = cores.node.map();
                 for name in all.filter(|(_, slot)| map.shard_of(*slot).0 == shard as u16) {
                     *bytes.entry(name).or_default() += unknown;

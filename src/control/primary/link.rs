@@ -77,10 +77,7 @@ pub fn attach(
         if !extras.patches {
             link.machine.send_no_patches();
         }
-        let why = match link.run(answers).await {
-            Ok(why) => why,
-            Err(error) => error.to_string(),
-        };
+        let why = link.run(answers).await.unwrap_or_else(|error| error.to_string());
         tracing::info!(ip, port, why, "{what} has stopped replicating");
         context.cores.end_route(ticket);
         context.replicas.forget(ticket);

@@ -4,7 +4,7 @@
 //! A replica is listed before any client learns that it has a write, and stays listed until this node has
 //! synced everything that the replica has. It is not listed while it has records of another history.
 
-use crate::common::blocking::blocking;
+use crate::common::blocking::blocking_io;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::atomic_file;
@@ -168,7 +168,7 @@ impl ReplicaList {
 
     async fn write(&self, replicas: &BTreeSet<Peer>) {
         let (file, stored) = (self.file.clone(), self.stored(replicas));
-        if let Err(error) = blocking(move || stored.write(&file).map_err(|error| error.to_string())).await {
+        if let Err(error) = blocking_io(move || stored.write(&file)).await {
             tracing::warn!(%error, "writing the list of replicas failed: after a power failure, they may not be asked");
         }
     }

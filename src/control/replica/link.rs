@@ -318,10 +318,7 @@ impl PrimaryLink {
         }
         // The Redis replaces all data, by commands that must be admitted.
         self.incomplete.remove(None).await;
-        let (host, port) = {
-            let facts = self.facts.borrow();
-            (facts.host.clone(), facts.port)
-        };
+        let PrimaryLinkStatus { host, port, .. } = self.facts.borrow().clone();
         let following = from_redis::RedisPrimary::new(self.cores.clone(), self.facts.clone(), host, port);
         following.run(stopped).await;
     }

@@ -3,6 +3,7 @@
 //! There is one change at a time. Each is sent to all cores, which confirm it when no earlier command can
 //! still use the slots in the old way.
 
+use crate::common::blocking::blocking_io;
 use crate::common::cores::Cores;
 use crate::primary::replicas::Replicas;
 use haypile_base::limits;
@@ -16,7 +17,6 @@ use haypile_engine::routing::placement::Placement;
 use haypile_engine::routing::topology::{LAST_MAP_TICKET, Pause, SlotMap};
 use haypile_engine::scheduler::messages::{CoreRequest, CoreResponse, Message};
 use std::cell::{Cell, RefCell};
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -176,8 +176,7 @@ impl Change {
         let node = &self.cores().node;
         let now = node.assigned().expect("roles change in sharding mode");
         let (file, next) = (files::path(&node.data_dir), next.clone());
-        let written = tokio::task::spawn_blocking(move || files::write(&file, Some(&now), &next)).await;
-        let written = written.map_err(io::Error::other).flatten();
+        let written = blocking_io(move || files::write(&file, Some(&now), &next)).await;
         written.map_err(|error| format!("writing slots.toml failed: {error}"))
     }
 
@@ -248,9 +247,7 @@ impl Change {
                 .all(|slot| next.shard_of(slot) == before.shard_of(slot) || stands_still(slot)),
             "slots change shards only when no command uses them"
         );
-        let write = move || files::write_placement(&file, &before, &after);
-        let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten();
-        if let Err(error) = written {
+        if let Err(error) = blocking_io(move || files::write_placement(&file, &before, &after)).await {
             placements.set_changing(false);
             return Err(format!("writing placement.toml failed: {error}"));
         }

@@ -1,7 +1,7 @@
 //! The file `copied`: in sharding mode without a cluster, the slots whose full sync has ended here, by the id of their
 //! primary. After a restart, that primary may recover records from them before this node has reached it.
 
-use crate::common::blocking::blocking;
+use crate::common::blocking::blocking_io;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::set::{self, SlotSet, TableSlots};
 use haypile_base::util::atomic_file;
@@ -68,7 +68,7 @@ impl Copied {
             atomic_file::replace(&path, text.as_bytes())
                 .or_else(|error| fs::remove_file(&path).and(Err(error)))
         };
-        if let Err(why) = blocking(move || write().map_err(|error| error.to_string())).await {
+        if let Err(why) = blocking_io(write).await {
             tracing::warn!(file = %file.display(), why, "after a restart, no primary can recover from this node until it has been reached");
         }
     }

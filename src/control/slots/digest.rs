@@ -62,14 +62,6 @@ impl Digests {
         Digests { cores, begun: RefCell::default() }
     }
 
-    fn keep(&self, number: u64, digesting: Digesting) {
-        let mut begun = self.begun.borrow_mut();
-        begun.push_back((number, digesting));
-        if begun.len() > limits::SLOT_DIGESTS_MAX {
-            begun.pop_front();
-        }
-    }
-
     pub fn take(&self, number: u64) -> Option<Digesting> {
         let mut begun = self.begun.borrow_mut();
         let at = begun.iter().position(|(of, _)| *of == number)?;
@@ -114,7 +106,11 @@ impl Digests {
     pub async fn begin_and_keep(&self, slots: TableSlots) -> u64 {
         let digesting = self.begin(slots).await;
         let number = self.cores.next_ticket();
-        self.keep(number, digesting);
+        let mut begun = self.begun.borrow_mut();
+        begun.push_back((number, digesting));
+        if begun.len() > limits::SLOT_DIGESTS_MAX {
+            begun.pop_front();
+        }
         number
     }
 }

@@ -59,7 +59,7 @@ pub struct Moves {
     pub(super) replicas: Rc<Replicas>,
     pub changes: Rc<Changes>,
     pub digests: Digests,
-    pub(super) progress: Progress,
+    pub progress: Progress,
     /// Slots are moving between shards.
     pub(super) between_shards: Cell<bool>,
     /// In a cluster only.
@@ -83,21 +83,6 @@ impl Moves {
     /// be counted twice.
     pub fn are_between_shards(&self) -> bool {
         self.between_shards.get()
-    }
-
-    /// Requests that the current move be cancelled. False if there is none.
-    pub fn cancel(&self) -> bool {
-        self.progress.cancel()
-    }
-
-    /// Whether a move has begun and not ended. One that waits for copies at another node holds no `Change` meanwhile.
-    pub fn is_running(&self) -> bool {
-        self.progress.is_running()
-    }
-
-    /// The current or last move, as lines of `name:value`.
-    pub fn shown(&self) -> String {
-        self.progress.shown()
     }
 
     /// Like `to_node::run`, for slots of which this node has the only copy in a cluster. No change may be under

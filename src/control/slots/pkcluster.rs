@@ -36,11 +36,11 @@ pub async fn run(orders: &Orders, ask: SlotsRequest) -> Reply {
         SlotsRequest::Show { table, slots } => {
             return show(orders, *table, slots.as_deref()).await.map_or_else(Reply::Error, Reply::bulk);
         }
-        SlotsRequest::CancelMigration if orders.moves.cancel() => Ok(()),
+        SlotsRequest::CancelMigration if orders.moves.progress.cancel() => Ok(()),
         SlotsRequest::CancelMigration => return Reply::Error(NO_MOVE),
         SlotsRequest::Migration => {
             let unsettled = orders.roles.as_deref().map(Roles::unsettled_shown).unwrap_or_default();
-            return Reply::bulk(orders.moves.shown() + &unsettled);
+            return Reply::bulk(orders.moves.progress.shown() + &unsettled);
         }
         SlotsRequest::Digest { table, slots } => match orders.readable(*table, slots) {
             Ok(slots) => return digest_reply(orders.moves.digests.begin(slots).await.done().await),

@@ -71,6 +71,7 @@ impl Progress {
         self.cancelled.get()
     }
 
+    /// Whether a move has begun and not ended. One that waits for copies at another node holds no `Change` meanwhile.
     pub fn is_running(&self) -> bool {
         self.last.borrow().as_ref().is_some_and(|last| last.ended_ms.is_none())
     }

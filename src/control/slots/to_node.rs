@@ -240,9 +240,7 @@ impl<'m> ToNode<'m> {
 
     /// The last records of the slots' shards.
     async fn ends(&self) -> Vec<(ShardId, Lsn)> {
-        let shards = self.moves.cores.shards_of(&self.slots);
-        let states = self.moves.cores.states(&shards).await;
-        shards.into_iter().zip(states).map(|(shard, (_, upto))| (shard, upto)).collect()
+        self.moves.cores.ends_of(self.moves.cores.shards_of(&self.slots)).await
     }
 
     /// Waits until the other node has all current records. In a cluster it also waits for the

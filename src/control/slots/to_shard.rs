@@ -12,7 +12,7 @@ use super::digest::Digesting;
 use super::moves::Moves;
 use super::roles::Roles;
 use super::steps::{self, Move, MoveFailure, cancelled};
-use crate::common::cores::{Answer, Cores, ShardState};
+use crate::common::cores::{Answer, Cores};
 use crate::common::log_reader::{LogCursor, ReadEnd};
 use crate::common::split_records::Indexes;
 use crate::full_sync::reader::{self, Chunk};
@@ -80,7 +80,7 @@ pub async fn run_giving_way(
         loop {
             sleep(GIVE_WAY).await;
             if moves.changes.requests() != requests {
-                moves.cancel();
+                moves.progress.cancel();
             }
         }
     };
@@ -93,7 +93,7 @@ pub async fn run_giving_way(
 /// Removes the data of slots that lie on another shard, through the log of the shard that has it.
 pub async fn tidy(cores: &Cores) {
     for shard in cores.shards() {
-        let (mut hidden, _) = hidden(cores, shard).await;
+        let mut hidden = hidden(cores, shard).await;
         if hidden.is_empty() {
             continue;
         }
@@ -102,14 +102,14 @@ pub async fn tidy(cores: &Cores) {
             "{shard:?} erases only slots that lie elsewhere"
         );
         hidden.iter_mut().for_each(|at| (at.index, at.term) = (0, 0));
-        cores.ask_these(&BTreeSet::from([shard]), |_| Replicate::Adopt(hidden.clone())).await;
+        cores.ask_one(shard, Replicate::Adopt(hidden)).await;
     }
 }
 
 /// Positions of the slots that a shard has and that lie on others.
-async fn hidden(cores: &Cores, shard: ShardId) -> ShardState {
-    match cores.ask_these(&BTreeSet::from([shard]), |_| Replicate::Hidden).await.pop() {
-        Some(Replicated::State { positions, upto }) => (positions, Lsn(upto)),
+async fn hidden(cores: &Cores, shard: ShardId) -> Vec<SlotPosition> {
+    match cores.ask_one(shard, Replicate::Hidden).await {
+        Replicated::State { positions, .. } => positions,
         _ => unreachable!("the shard was asked for its state"),
     }
 }
@@ -337,7 +337,7 @@ impl<'m> ToShard<'m> {
         while self.has < self.given {
             self.answer().await?;
         }
-        let (hidden, _) = hidden(self.cores, self.to).await;
+        let hidden = hidden(self.cores, self.to).await;
         let positions = self.of_these(positions);
         if positions != self.of_these(hidden) {
             return Err(
@@ -345,7 +345,7 @@ impl<'m> ToShard<'m> {
             );
         }
         // The records that the new shard is going to write must be of a newer term than the old shard's.
-        self.cores.ask_these(&BTreeSet::from([self.to]), |_| Replicate::BeginTerm).await;
+        self.cores.ask_one(self.to, Replicate::BeginTerm).await;
         // Recovery completes transactions according to where slots lie, so no transaction may be incomplete on disk when
         // they move.
         self.cores.sync_logs().await;

@@ -156,7 +156,7 @@ impl HeldLatches {
         };
         // The latches of a task whose result nobody takes are released.
         let acquired =
-            spawn_local(latches::latch_for(ClientId::SWEEP, cores.clone(), cores.next_ticket(), names, true));
+            spawn_local(latches::latch(ClientId::SWEEP, cores.clone(), cores.next_ticket(), names, true));
         let acquired = timeout(WORK_WAIT, acquired).await.map_err(|_| "a long command is using its keys")?;
         let latches = acquired.map_err(|error| error.to_string())?;
         sometimes!(StandbyLatched);

@@ -1,6 +1,6 @@
 //! The file `compared.json`, which keeps what comparisons have found across a restart.
 
-use crate::common::blocking::blocking;
+use crate::common::blocking::blocking_io;
 use crate::common::cores::Cores;
 use haypile_base::slot::set::{self, TableSlots};
 use haypile_base::util::atomic_file;
@@ -90,9 +90,7 @@ impl Results {
             return;
         }
         let (path, text) = (self.cores.node.data_dir.join(NAME), to_json(&next));
-        let written =
-            blocking(move || atomic_file::replace(&path, text.as_bytes()).map_err(|error| error.to_string()))
-                .await;
+        let written = blocking_io(move || atomic_file::replace(&path, text.as_bytes())).await;
         if let Err(why) = &written {
             tracing::error!(why, "a restart will forget what the comparison of copies has found");
         }

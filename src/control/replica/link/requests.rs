@@ -98,7 +98,7 @@ impl PrimaryLink {
         }
         let (cores, number) = (self.cores.clone(), self.cores.next_ticket());
         self.shared_records = MultiShardRecords::Latching { number, batches };
-        self.spawn(async move { TaskResult::Latched(latches::latch(cores, number, names, true).await) });
+        self.spawn(async move { TaskResult::Latched(latches::latch(0, cores, number, names, true).await) });
     }
 
     fn send_runs(&mut self) {
