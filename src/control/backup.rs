@@ -1,8 +1,14 @@
-//! Makes a backup of the running node: chooses its moment, and lets other threads link and finish the files.
+//! Makes a backup of the running node, for SAVE and BGSAVE, and as a base for the archive.
 //!
-//! All cores hold new writes for as long as it takes to ask each for the ends of its logs. So whatever a
-//! client did after it had seen a write is in the backup only if that write is. A command that was under way
-//! may be in it partially, as after a crash, and recovery completes or cuts it.
+//! 1. All shards stop adding files to RocksDB (`KeepFiles`), so no file is newer than the backup's moment.
+//! 2. All cores hold new writes. When all have confirmed that, each reports where its logs end. That is the
+//!    moment of the backup, and writes go on. So whatever a client did after it had seen a write is in the
+//!    backup only if that write is. A command that was under way may be in it partially, as after a crash, and
+//!    recovery completes or cuts it.
+//! 3. Once the logs are synced, `checkpoint` in `haypile-storage` links and finishes the files on other threads.
+//!
+//! A replica does not hold its primary's writes, so there the moment is chosen between two multi-shard commands
+//! (`latch_between_records`).
 
 use crate::common::blocking::blocking;
 use crate::common::cores::Cores;

@@ -33,6 +33,8 @@
 //!
 //! These walks are in the documentation of their modules:
 //!
+//! - how a start recovers the records that a crash has lost: `failover/recovery.rs`;
+//! - how a backup is made: `backup.rs`;
 //! - how a node applies the cluster map, votes, and moves copies: `cluster/mod.rs`;
 //! - how a slot moves to another node or shard: `slots/mod.rs`;
 //! - how keys move under Codis: `codis/mod.rs`;
@@ -66,25 +68,6 @@
 //! (`replica/dropped.rs`), finds the point where the histories diverge, and fetches only the keys that differ
 //! (`replica/rewind.rs`). If that is not possible, it copies the slot. The command FAILOVER is in
 //! `failover/coordinated.rs`.
-//!
-//! ## A start after a crash
-//!
-//! If a node had replicas (`primary/replica_list.rs`) and did not shut down cleanly, they may have records
-//! that it has lost. Clients get LOADING until it has recovered these records from them
-//! (`failover/recovery.rs`).
-//!
-//! ## A backup
-//!
-//! `backup.rs` makes a backup for SAVE and BGSAVE, and as a base for the archive.
-//!
-//! 1. All shards stop adding files to RocksDB (`KeepFiles`), so no file is newer than the backup's moment.
-//! 2. All cores hold new writes. When all have confirmed that, each reports where its logs end. That is the
-//!    moment of the backup, and writes go on. Whatever a client wrote after it had seen another write is in
-//!    the backup only together with that write.
-//! 3. Once the logs are synced, `checkpoint` in `haypile-storage` links and finishes the files.
-//!
-//! A replica does not hold its primary's writes, so there the moment is chosen between two multi-shard commands
-//! (`latch_between_records`).
 //!
 //! # Invariants
 //!
