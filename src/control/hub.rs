@@ -12,7 +12,6 @@ use crate::failover::coordinated::Failover;
 use crate::primary::context::{Offer, PrimaryContext};
 use crate::primary::replicas::Replicas;
 use crate::redis::to_redis::backlogs::Backlogs;
-use crate::replica::link::LinkContext;
 use crate::replica::links::Links;
 use crate::replica::upstream::Upstream;
 use crate::slots::change::Changes;
@@ -69,7 +68,7 @@ impl Hub {
         let cores = Rc::new(cores);
         let relay = Rc::new(Relay::new(cores.clone()));
         let replicas = Rc::new(Replicas::new(cores.clone()));
-        let links = Rc::new(Links::new(LinkContext::new(cores.clone(), relay.clone(), workers.clone())));
+        let links = Rc::new(Links::new(cores.clone(), relay.clone(), workers.clone()));
         let upstream = Rc::new(Upstream::new(cores.clone(), links.clone(), sent::note_replicating));
         let changes = Rc::new(Changes::new(cores.clone(), replicas.clone()));
         let roles = || Rc::new(Roles::new(cores.clone(), changes.clone(), links.clone()));

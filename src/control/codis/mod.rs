@@ -235,7 +235,8 @@ impl TableMoves {
         self.check(state);
         if self.has_been_replica() {
             // The copies that this node had sent no longer matter.
-            state.forget_copies();
+            state.unsettled.clear();
+            state.uncopied.clear();
         }
         *self.under_way.borrow_mut() = Some(UnderWay { plan: plan.clone(), keys: Vec::new(), moved: 0 });
         let cancelled = async {

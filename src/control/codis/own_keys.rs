@@ -29,9 +29,8 @@ pub async fn tagged(of: &TableMoves, slot: Slot, tag: &[u8]) -> Result<Tags, Mov
 /// The number of keys in a slot. 0 only if there is none.
 pub async fn size_of(of: &TableMoves, slot: Slot) -> Result<u64, MoveError> {
     let mut keys = 0;
-    for response in
-        of.cores.ask_cores(CoreRequest::SlotSizes { table: of.table, from: slot, last: slot }).await
-    {
+    let ask = CoreRequest::SlotSizes { table: of.table, from: slot, last: slot };
+    for response in of.cores.ask_cores(ask).await {
         match response {
             CoreResponse::SlotSizes(sizes) => keys += sizes.iter().map(|(_, keys)| keys).sum::<u64>(),
             CoreResponse::Failed(why) => return Err(MoveError::Here(why)),

@@ -78,14 +78,6 @@ pub struct MoveState {
     pub slot_move: Option<SlotMove>,
 }
 
-impl MoveState {
-    /// Forgets which keys have copies elsewhere.
-    pub fn forget_copies(&mut self) {
-        self.unsettled.clear();
-        self.uncopied.clear();
-    }
-}
-
 /// The keys of a slot that have one of some tags, by tag. Some of them may be gone.
 pub struct Tags {
     pub slot: Slot,

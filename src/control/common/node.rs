@@ -2,8 +2,8 @@
 
 use super::log_dir::LogDir;
 use haypile_base::limits::MemoryBudget;
-use haypile_base::slot::SlotHash;
 use haypile_base::slot::assignment::{Assignment, Peer};
+use haypile_base::slot::{ShardId, SlotHash};
 use haypile_cluster::overview::SharedOverview;
 use haypile_cluster::registry::AnyRegistry;
 use haypile_engine::routing::topology::SlotMap;
@@ -49,6 +49,11 @@ impl NodeInfo {
     /// This node's role for each slot, in sharding mode.
     pub fn assigned(&self) -> Option<Arc<Assignment>> {
         self.map.borrow().assigned().cloned()
+    }
+
+    /// Where the shard's log is now.
+    pub(crate) fn log_dir(&self, shard: ShardId) -> PathBuf {
+        self.logs[usize::from(shard.0)].path()
     }
 
     /// What this node tells other nodes about itself.

@@ -17,13 +17,9 @@ const RETIRE_WAIT: Duration = Duration::from_secs(30);
 const FLUSH_EVERY: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-fn dir(cores: &Cores, shard: ShardId) -> PathBuf {
-    cores.node.logs[usize::from(shard.0)].path()
-}
-
 /// The number, the path and the size of each segment, the oldest first.
 pub async fn list(cores: &Cores, shard: ShardId) -> Result<Vec<(u64, (PathBuf, u64))>, String> {
-    let dir = dir(cores, shard);
+    let dir = cores.node.log_dir(shard);
     blocking(move || {
         let numbered = |first: Lsn| {
             let path = segment_path(&dir, first);
@@ -46,7 +42,7 @@ pub async fn verify(cores: &Cores, shard: ShardId, number: u64) -> Result<(), St
         return Ok(());
     }
     let (dir, first, durable) =
-        (dir(cores, shard), Lsn(number - FIRST_NUMBER), cores.stable_lsns.upto(shard));
+        (cores.node.log_dir(shard), Lsn(number - FIRST_NUMBER), cores.stable_lsns.upto(shard));
     match pace::run(cores, move |pace| binlog::verify_segment(&dir, first, durable, pace)).await? {
         Err(error) if error.unreadable().is_some() => cores.leave_segment(shard, &error),
         verified => return verified.map_err(|error| error.to_string()),

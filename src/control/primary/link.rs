@@ -35,7 +35,7 @@ use haypile_storage::binlog::{LogError, Lsn};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -427,13 +427,10 @@ impl ReplicaLink {
         });
     }
 
-    fn log_dir(&self, shard: ShardId) -> PathBuf {
-        self.context.cores.node.logs[usize::from(shard.0)].path()
-    }
-
     /// Has a thread read a shard's log, and answers the state machine.
     fn search(&self, shard: ShardId, read: impl FnOnce(&Path) -> Result<Event, LogError> + Send + 'static) {
-        let (dir, path) = (self.log_dir(shard), self.log_dir(shard));
+        let dir = self.context.cores.node.log_dir(shard);
+        let path = dir.clone();
         self.spawn(async move {
             let found = tokio::task::spawn_blocking(move || read(&dir)).await;
             let failed = |error| LogError::Io { doing: "reading", path, source: io::Error::other(error) };
@@ -644,7 +641,7 @@ impl ReplicaLink {
         let by_keys: FxHashSet<SlotName> = wanted.rewinds.iter().map(|rewind| rewind.slot).collect();
         let node = self.machine.node().expect("a replica that is sent copies has subscribed");
         let (asking, context) = (CopyRequester { shard, node, placed: self.placed }, self.context.clone());
-        let log = self.log_dir(shard);
+        let log = context.cores.node.log_dir(shard);
         let begun =
             context.replicas.copies.begin(&asking, wanted, snapshot, log, |from| self.log_has(shard, from));
         let StartedCopy { chunks, slots, upto, joined } = match begun {

@@ -78,14 +78,6 @@ pub struct LinkContext {
     pub incomplete: Rc<IncompleteFile>,
 }
 
-impl LinkContext {
-    pub fn new(cores: Rc<Cores>, relay: Rc<Relay>, workers: Workers) -> LinkContext {
-        let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
-        let incomplete = Rc::new(IncompleteFile::new(&cores.node.data_dir, cores.published.clone()));
-        LinkContext { cores, relay, workers, dropped, incomplete }
-    }
-}
-
 /// The task that replicates from a primary.
 pub(super) struct PrimaryLink {
     cores: Rc<Cores>,

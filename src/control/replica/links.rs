@@ -6,6 +6,9 @@ use super::incomplete::IncompleteFile;
 use super::link::{LinkContext, PrimaryLink};
 use super::primaries::Primaries;
 use super::saved_offset::offset_at;
+use crate::common::cores::Cores;
+use crate::common::relay::Relay;
+use crate::common::workers::Workers;
 use haypile_base::clock::steady_ms;
 use haypile_base::slot::set::TableSlots;
 use haypile_replication::protocol::status::{self, PrimaryLinkStatus};
@@ -84,8 +87,10 @@ impl Link {
 pub struct Links(LinkContext);
 
 impl Links {
-    pub fn new(context: LinkContext) -> Links {
-        Links(context)
+    pub fn new(cores: Rc<Cores>, relay: Rc<Relay>, workers: Workers) -> Links {
+        let dropped = Arc::new(Dropped::new(&cores.node.data_dir));
+        let incomplete = Rc::new(IncompleteFile::new(&cores.node.data_dir, cores.published.clone()));
+        Links(LinkContext { cores, relay, workers, dropped, incomplete })
     }
 
     /// Begins a link, after the link `before` has ended.

@@ -207,7 +207,7 @@ impl<'m> ToShard<'m> {
         self.next = upto.next();
         (self.given, self.has) = (upto, upto);
         self.needs_log(upto);
-        let log = self.cores.node.logs[usize::from(self.from.0)].path();
+        let log = self.cores.node.log_dir(self.from);
         let shared = SharedCopy::new(Chunk::Failed("it was too slow".into()));
         let (mut chunks, _) = shared.join(positions.clone()).expect("a new copy accepts members");
         let begun = reader::begin(shared, snapshot, None, log, false);

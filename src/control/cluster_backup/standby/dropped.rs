@@ -29,7 +29,7 @@ pub async fn save(
             of_shard.insert(at.slot);
         }
         if !of_shard.is_empty() {
-            logs.push(Log { shard, dir: cores.node.logs[usize::from(shard.0)].path(), end, slots: of_shard });
+            logs.push(Log { shard, dir: cores.node.log_dir(shard), end, slots: of_shard });
             snapshots.insert(shard, snapshot(cores, shard).await);
         }
     }

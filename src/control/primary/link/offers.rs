@@ -54,7 +54,7 @@ impl ReplicaLink {
     /// A replica that has diverged may need only some keys of a damaged slot, and can then heal it. That is tried out
     /// first: no shard begins its copy until all have told their state.
     pub(super) fn ask_state(&self, shard: ShardId) {
-        let (cores, log) = (self.context.cores.clone(), self.log_dir(shard));
+        let (cores, log) = (self.context.cores.clone(), self.context.cores.node.log_dir(shard));
         let map = cores.node.map();
         let rewinds = || self.machine.rewinds().filter(|rewind| map.shard_of(rewind.slot.1) == shard);
         let damaged: Vec<SlotName> =

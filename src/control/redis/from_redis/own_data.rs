@@ -23,13 +23,6 @@ const TITLE: &str = "haypile redis-terms 1";
 /// Terms of records.
 type Terms = BTreeSet<u64>;
 
-/// A shard whose log has to be read.
-struct Suspect {
-    shard: ShardId,
-    log: PathBuf,
-    upto: Lsn,
-}
-
 /// Whether a copy from a Redis would destroy anything. `if_redis` tells whether there is a Redis at all; it is
 /// only asked, and keys and logs are only read, if something here may not have come from one.
 pub async fn has_own_data(cores: &Cores, if_redis: impl Future<Output = bool>) -> bool {
@@ -42,8 +35,7 @@ pub async fn has_own_data(cores: &Cores, if_redis: impl Future<Output = bool>) -
     for (shard, positions, upto) in cores.all_states().await {
         tables.extend(positions.iter().map(|at| at.table));
         if positions.iter().any(|at| !of_redis.contains(&at.term)) {
-            let log = cores.node.logs[usize::from(shard.0)].path();
-            suspects.push(Suspect { shard, log, upto });
+            suspects.push((shard, cores.node.log_dir(shard), upto));
         }
     }
     if suspects.is_empty() || !if_redis.await || !cores.has_keys(tables).await {
@@ -108,8 +100,7 @@ fn redis_terms(cores: &Cores) -> PathBuf {
 }
 
 /// Whether clients have written since this node stopped replicating from a Redis. Expired keys do not count.
-fn was_written(suspect: &Suspect, of_redis: &Terms) -> bool {
-    let Suspect { shard, log, upto } = suspect;
+fn was_written((shard, log, upto): &(ShardId, PathBuf, Lsn), of_redis: &Terms) -> bool {
     has_commands(log, *upto, of_redis).unwrap_or_else(|error| {
         tracing::info!(%error, shard = shard.0, "the log does not tell whether clients have written");
         true
@@ -177,7 +168,7 @@ mod tests {
         let of_redis = Terms::from([writer.term()]);
         write_record(&mut writer, Origin::STRING);
         let was_written = |upto, of_redis: &Terms| {
-            let of = Suspect { shard: ShardId(0), log: dir.path().into(), upto: Lsn(upto) };
+            let of = (ShardId(0), dir.path().to_owned(), Lsn(upto));
             super::was_written(&of, of_redis)
         };
         assert!(!was_written(2, &of_redis));

@@ -69,12 +69,12 @@ impl<'h> RedisReplica<'h> {
         replica
     }
 
-    /// Retains the logs after these LSNs, even beyond the usual limit. Otherwise the Redis would need another
+    /// Retains the logs from these LSNs on, even beyond the usual limit. Otherwise the Redis would need another
     /// full sync, and then another.
-    pub fn needs(&mut self, ends: &[Lsn]) {
-        self.attached.needs = ends.iter().map(|end| Some(end.next())).collect();
+    pub fn needs(&mut self, from: Vec<Option<Lsn>>) {
         let free = self.context.cores.published.disks.space().free_bytes;
-        self.attached.extra_log_bytes = free / FREE_SHARE / ends.len().max(1) as u64;
+        self.attached.extra_log_bytes = free / FREE_SHARE / from.len().max(1) as u64;
+        self.attached.needs = from;
         self.note();
         self.context.replicas.retain_logs();
     }

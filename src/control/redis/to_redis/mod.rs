@@ -27,7 +27,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
-use stream::{Moment, Stream};
+use stream::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{sleep, timeout};
@@ -139,17 +139,15 @@ impl Link<'_> {
         let reader = probe::reader(&self.peer, &self.from, cores.config().tls_replication).await;
         let snapshot = rdb::moment(cores).await?;
         self.admit().await?;
-        let moment = Moment::of(&snapshot, placed);
-        replica.needs(&moment.ends);
-        let id = random_digits();
+        let stream = Stream::new(cores, random_digits(), &snapshot, placed, reader);
+        replica.needs(stream.needs());
         if self.peer.knows_streams {
-            self.send(format!("+FULLRESYNC {id} 0\r\n").as_bytes()).await?;
+            self.send(format!("+FULLRESYNC {} 0\r\n", stream.id).as_bytes()).await?;
         }
         let length_first = !self.peer.takes_mark;
         let wanted = Wanted { reader, length_first, has_stream: true };
         let parts = rdb::begin(cores, snapshot, wanted).map_err(|error| error.to_string())?;
-        let lists = self.send_copy(parts).await?;
-        Ok(Stream::new(cores, id, moment, lists, reader))
+        Ok(stream.with_lists(self.send_copy(parts).await?))
     }
 
     /// Sends a copy, either preceded by its length or followed by an end mark.

@@ -37,29 +37,6 @@ const MARKS_MAX: usize = 4096;
 /// would not mend.
 const MULTI_MAX_BYTES: u64 = 1 << 30;
 
-/// The point at which a copy ends and its stream begins.
-pub struct Moment {
-    /// By shard.
-    pub ends: Vec<Lsn>,
-    /// The last records of the slots.
-    positions: FxHashMap<(TableId, haypile_base::slot::Slot), u64>,
-    /// `Placements::count` at that time.
-    pub placed: u64,
-    libraries: Arc<Libraries>,
-}
-
-impl Moment {
-    pub fn of(snapshot: &[ReplicationSnapshot], placed: u64) -> Moment {
-        let positions = snapshot.iter().flat_map(|snapshot| &snapshot.positions);
-        Moment {
-            ends: snapshot.iter().map(|snapshot| Lsn(snapshot.upto)).collect(),
-            positions: positions.map(|at| ((at.table, at.slot), at.index)).collect(),
-            placed,
-            libraries: registry::libraries(),
-        }
-    }
-}
-
 /// A MULTI that a record with full values has begun: see `full_value`.
 struct Multi {
     /// By shard, the last records that belong to it. Empty if there are no further ones.
@@ -93,29 +70,39 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn new(cores: &Cores, id: String, from: Moment, lists: Lists, reader: Reader) -> Stream {
-        let Moment { ends, positions, placed, libraries } = from;
+    /// Begins where a copy of these snapshots ends. `placed` is `Placements::count` at that time.
+    pub fn new(
+        cores: &Cores,
+        id: String,
+        from: &[ReplicationSnapshot],
+        placed: u64,
+        reader: Reader,
+    ) -> Stream {
+        let ends: Vec<Lsn> = from.iter().map(|snapshot| Lsn(snapshot.upto)).collect();
+        let positions = from.iter().flat_map(|snapshot| &snapshot.positions);
+        let positions = positions.map(|at| ((at.table, at.slot), at.index)).collect();
+        let is_sharded = cores.node.assigned().is_some();
         Stream {
             id,
             offset: 0,
             placed,
             recent: VecDeque::new(),
             merge: Merge::new(&cores.node.logs, &ends),
-            feed: Translator::new(
-                reader,
-                cores.node.hash,
-                cores.node.map().assigned().is_some(),
-                positions,
-                lists,
-            ),
+            feed: Translator::new(reader, cores.node.hash, is_sharded, positions, Lists::default()),
             selected: None,
             sent_in_full: FxHashMap::default(),
             multi: None,
             marks: VecDeque::from([(0, ends)]),
-            libraries,
+            libraries: registry::libraries(),
             records: 0,
             record_bytes: 0,
         }
+    }
+
+    /// Takes the long lists of the copy, before any command is made.
+    pub fn with_lists(mut self, lists: Lists) -> Stream {
+        self.feed.lists = lists;
+        self
     }
 
     pub(super) fn check(&self, sent: u64) {

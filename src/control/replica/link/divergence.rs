@@ -53,8 +53,7 @@ impl PrimaryLink {
             diverged.entry(cores.node.map.borrow().shard_of(*slot)).or_default().insert(*slot);
         }
         let log = |(shard, end): (ShardId, Lsn)| {
-            let dir = cores.node.logs[usize::from(shard.0)].path();
-            diverged.remove(&shard).map(|slots| Log { shard, dir, end, slots })
+            diverged.remove(&shard).map(|slots| Log { shard, dir: cores.node.log_dir(shard), end, slots })
         };
         let logs: Vec<Log> = ends.into_iter().filter_map(log).collect();
         invariant!(diverged.is_empty(), "the logs of all diverged slots are searched: {diverged:?}");
