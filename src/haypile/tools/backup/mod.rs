@@ -89,6 +89,8 @@ fn save(server: &Server) -> Result<String, Failure> {
     // A backup that has much to copy or to verify may take hours.
     client.set_patience(None)?;
     let mut other = Connection::to(server, ANSWER_WAIT);
+    // A server that refuses this connection must not make a backup that is then reported as failed.
+    other.select(0)?;
     thread::scope(|scope| {
         let saved = scope.spawn(move || client.ask(&["SAVE"]));
         let mut progress = None;
