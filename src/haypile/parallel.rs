@@ -1,4 +1,4 @@
-//! Threads for blocking work: for several nodes at once, and for what must be repeated while other work goes on.
+//! Threads for blocking work: for several nodes at once, and for what must be repeated.
 
 use haypile_base::limits::cluster_backup::NODES_AT_ONCE;
 use haypile_base::util::locked;
@@ -6,7 +6,7 @@ use std::panic::resume_unwind;
 use std::sync::Mutex;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Gives each job a thread. The results are in no order.
 pub fn at_once<T: Send, R: Send>(all: impl IntoIterator<Item = T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
@@ -40,6 +40,22 @@ fn on_threads<T: Send, R: Send>(
         );
         results
     })
+}
+
+/// Repeats an attempt after each `pause` while its failure `may_pass`, for at most `longest`.
+pub fn retry<T, E>(
+    longest: Duration,
+    pause: Duration,
+    mut attempt: impl FnMut() -> Result<T, E>,
+    may_pass: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(why) if may_pass(&why) && began.elapsed() < longest => thread::sleep(pause),
+            done => return done,
+        }
+    }
 }
 
 /// Calls `again` on another thread until `work` is done: after `pause`, and then after the pause that it returns, if any.

@@ -2,14 +2,16 @@
 
 use super::archive::{self, Host};
 use super::backup;
-use super::cut::Cutter;
+use super::cut::{Cutter, RETRY_AFTER};
 use super::nodes::Login;
 use super::repository::Repository;
 use super::writing::Writing;
 use crate::node_login;
+use crate::parallel::retry;
 use haypile_base::clock::now_ms;
 use haypile_base::config::Config;
 use haypile_base::error::Fault;
+use haypile_base::limits::cluster_backup::STALL_MAX;
 use haypile_base::slot::assignment::Peer;
 use haypile_base::util::locked;
 use haypile_cluster::backups::{Job, Kind, Lock, Status};
@@ -215,7 +217,7 @@ impl Turn {
             return archive::keep(writing, cutter, self).map(|()| Duration::ZERO);
         }
         // The time comes first: once the location is open, no cut is named earlier than its last one.
-        let time_ms = backup::retry(|| cutter.whole_cut(), |_| true)?.time_ms;
+        let time_ms = retry(STALL_MAX, RETRY_AFTER, || cutter.whole_cut(), |_| true)?.time_ms;
         let mut writing = open(&mut cutter)?;
         let last_ms = writing.manifest.last_moment();
         if last_ms > time_ms + every_ms {

@@ -5,7 +5,7 @@ use super::manifest::named;
 use super::nodes::{Failure, login_like};
 use super::repository::{Repository, print_stuck};
 use super::writing::Writing;
-use crate::parallel::repeat_during;
+use crate::parallel::{repeat_during, retry};
 use dial::access::{Access, Server};
 use dial::refusal::Refusal;
 use haypile_base::limits::cluster_backup::{IDLE_MAX, STALL_MAX};
@@ -87,7 +87,7 @@ pub fn run(Options { target, cluster, keep, full, list, access, etcd }: Options)
 fn await_start(servers: &[Server]) -> Result<Cutter, String> {
     let seeds: Vec<_> = servers.iter().map(ToString::to_string).collect();
     let new = || Cutter::new(login_like(servers[0].clone()), Some(Kind::Backups), seeds.clone());
-    retry(new, |why| Refusal::Starting.is_in(why))
+    retry(STALL_MAX, RETRY_AFTER, new, |why: &String| Refusal::Starting.is_in(why))
 }
 
 /// The lock of a backup that was killed ends by itself.
@@ -96,21 +96,7 @@ fn await_lock(registry: &AnyRegistry) -> Result<Lock, String> {
         Lock::take(registry, Kind::Backups)?
             .ok_or_else(|| "another backup of this cluster is under way".into())
     };
-    retry(take, |_| true)
-}
-
-/// Repeats an attempt while its failure `may_pass`, for as long as a failover may take.
-pub(super) fn retry<T>(
-    mut attempt: impl FnMut() -> Result<T, String>,
-    may_pass: impl Fn(&str) -> bool,
-) -> Result<T, String> {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Err(why) if may_pass(&why) && began.elapsed() < STALL_MAX => sleep(RETRY_AFTER),
-            done => return done,
-        }
-    }
+    retry(STALL_MAX, RETRY_AFTER, take, |_| true)
 }
 
 /// Returns the moment of the backup.

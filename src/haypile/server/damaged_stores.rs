@@ -9,6 +9,7 @@ use super::damaged_logs::{ShardLog, forget_offsets};
 use super::datadir::{DataDir, note_lost};
 use super::slot_copies;
 use crate::node_login;
+use crate::parallel::retry;
 use dial::client::Reply;
 use haypile_base::config::{Config, InstanceMode};
 use haypile_base::error::Fault;
@@ -26,8 +27,7 @@ use haypile_storage::store::{may_need_log, needed_lsn};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const CURRENT: &str = "db/CURRENT";
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
@@ -258,15 +258,9 @@ fn await_running(config: &Config, data: &DataDir, copies: &[Vec<OtherCopy>]) -> 
 }
 
 /// Asks again for as long as the other nodes may need to start.
-fn patiently<T>(config: &Config, mut ask: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+fn patiently<T>(config: &Config, ask: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     TlsRules::default().load(config)?;
-    let began = Instant::now();
-    loop {
-        match ask() {
-            Err(_) if began.elapsed() <= OTHER_COPY_WAIT => sleep(ASK_EVERY),
-            answer => return answer,
-        }
-    }
+    retry(OTHER_COPY_WAIT, ASK_EVERY, ask, |_| true)
 }
 
 fn set_aside(config: &Config, data: &DataDir, shard: ShardId) -> Result<PathBuf, Box<dyn Error>> {

@@ -1,5 +1,6 @@
 //! Listening sockets: one for each core on the shared ports, and one on each core's own port; a Unix socket.
 
+use crate::parallel::retry;
 use haypile_base::config::{Config, FileMode};
 use haypile_base::error::Fault;
 use haypile_base::util::denied::explained;
@@ -13,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A killed process keeps its listeners until the kernel has freed its io_uring instances, some time after its exit.
 /// A restart must wait for that.
@@ -123,15 +124,7 @@ pub fn own(address: SocketAddr, which: &str, backlog: u32) -> Result<TcpListener
 
 /// Waits a few seconds for a listener that a killed process has left.
 fn when_free<T>(take: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let end = Instant::now() + FREE_WAIT;
-    loop {
-        match take() {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < end => {
-                std::thread::sleep(FREE_LOOK_EVERY);
-            }
-            taken => return taken,
-        }
-    }
+    retry(FREE_WAIT, FREE_LOOK_EVERY, take, |error: &io::Error| error.kind() == ErrorKind::AddrInUse)
 }
 
 fn fault(address: SocketAddr, which: &str, error: io::Error) -> Fault {

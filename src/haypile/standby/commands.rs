@@ -5,6 +5,7 @@ use super::promote::Promotion;
 use super::site::{Gateway, Site};
 use crate::cluster_backup::cut::{RETRY_AFTER, describe, describe_at};
 use crate::cluster_backup::nodes::{Failure, Login, Node, in_parallel, login_like};
+use crate::parallel::retry;
 use dial::client::Reply;
 use haypile_base::clock::now_ms;
 use haypile_base::config::parse_bytes;
@@ -72,20 +73,11 @@ pub(super) struct Target {
 
 impl Target {
     pub fn open(of: &ClusterArgs) -> Result<Target, String> {
-        let (store, login, began) =
-            (Store::of_command(of)?, login_like(of.servers()?.swap_remove(0)), Instant::now());
+        let (store, login) = (Store::of_command(of)?, login_like(of.servers()?.swap_remove(0)));
         // The lock of a command that was killed ends by itself.
-        loop {
-            match store.lock("command") {
-                Ok(Some(lock)) => return Ok(Target { known: store.known()?, store, login, _lock: lock }),
-                _ if began.elapsed() < STALL_MAX / 2 => sleep(RETRY_AFTER),
-                other => {
-                    return Err(other
-                        .err()
-                        .unwrap_or_else(|| "another command is changing this standby".into()));
-                }
-            }
-        }
+        let take = || store.lock("command")?.ok_or("another command is changing this standby".to_owned());
+        let lock = retry(STALL_MAX / 2, RETRY_AFTER, take, |_| true)?;
+        Ok(Target { known: store.known()?, store, login, _lock: lock })
     }
 
     pub fn standby(&self) -> Result<(&Standby, &Progress), String> {

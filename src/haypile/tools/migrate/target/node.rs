@@ -1,14 +1,14 @@
 //! The node that `import` and `export` work with: a running server, or one that this process starts on a data
 //! directory.
 
+use crate::parallel::retry;
 use crate::server::alone::{self, Access};
 use crate::server::datadir::DataDir;
 use dial::access::{Named, Server};
 use dial::client::{Client, Failure, ask_for_status};
 use std::io::Write;
 use std::path::PathBuf;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a node may take to replay its logs.
 const START_WAIT: Duration = Duration::from_secs(3600);
@@ -54,7 +54,8 @@ impl NodeOptions {
         let Some(dir) = self.data_dir else { return work(&self.server.server()?) };
         alone::with_node(&dir, move |Access { port, password }| {
             let server = Server::here(port, password);
-            await_start(&server)?;
+            let ping = || server.connect().and_then(|stream| ask_for_status(&stream, &["PING"]));
+            retry(START_WAIT, POLL_EVERY, ping, |_| true).map_err(|why| format!("{server}: {why}"))?;
             let done = work(&server);
             // SHUTDOWN has no reply, and the connection stays open as long as this process runs.
             let sent = server.connect().and_then(|mut stream| Ok(stream.write_all(b"SHUTDOWN\r\n")?));
@@ -67,15 +68,4 @@ impl NodeOptions {
 pub fn is_in_cluster(client: &mut Client) -> Result<bool, Failure> {
     let config = client.ask(&["CONFIG", "GET", "cluster"])?;
     Ok(config.items().get(1).is_some_and(|cluster| !cluster.text().is_empty()))
-}
-
-fn await_start(server: &Server) -> Result<(), String> {
-    let until = Instant::now() + START_WAIT;
-    loop {
-        match server.connect().and_then(|stream| ask_for_status(&stream, &["PING"])) {
-            Ok(()) => return Ok(()),
-            Err(why) if Instant::now() > until => return Err(format!("{server}: {why}")),
-            Err(_) => sleep(POLL_EVERY),
-        }
-    }
 }
