@@ -25,11 +25,6 @@ pub struct Options {
 /// Runs `haypile cluster export`.
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     let server = options.of.access.elsewhere(&options.to, options.target_password.clone())?;
-    let choices = Choices {
-        replace: options.replace,
-        finish: options.finish,
-        skip_unsupported: false,
-        trust_events: false,
-    };
+    let choices = Choices { replace: options.replace, finish: options.finish, ..Choices::default() };
     mirror::export(&options.of, server, choices)
 }

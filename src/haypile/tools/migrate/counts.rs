@@ -32,14 +32,12 @@ impl fmt::Display for Counts {
         if self.skipped > 0 {
             write!(f, "; {} were left out", self.skipped)?;
         }
-        match self.cut_off {
-            0 => Ok(()),
-            bytes => {
-                write!(
-                    f,
-                    "; the last {bytes} bytes are not a complete command or transaction, and were left out"
-                )
-            }
+        if let bytes @ 1.. = self.cut_off {
+            write!(
+                f,
+                "; the last {bytes} bytes are not a complete command or transaction, and were left out"
+            )?;
         }
+        Ok(())
     }
 }

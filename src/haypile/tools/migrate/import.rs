@@ -72,17 +72,13 @@ struct RedisOptions {
 
 impl RedisOptions {
     fn import(self, mut to: NodeOptions, skip_unsupported: bool) -> Result<ExitCode, String> {
-        let from = self.from.expect("it is required without a file");
-        let source = to.access().elsewhere(&from, self.source_password)?;
+        let RedisOptions { from, source_password, replace, trust_events } = self;
+        let from = from.expect("it is required without a file");
+        let source = to.server.access().elsewhere(&from, source_password)?;
         if from.starts_with("rediss://") {
-            to.share_encryption();
+            to.server.share_encryption();
         }
-        let choices = Choices {
-            replace: self.replace,
-            finish: false,
-            skip_unsupported,
-            trust_events: self.trust_events,
-        };
+        let choices = Choices { replace, finish: false, skip_unsupported, trust_events };
         to.with(move |node| mirror::into_node(source, node, choices))
     }
 }

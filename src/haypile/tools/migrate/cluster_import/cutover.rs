@@ -53,7 +53,7 @@ impl Import<'_> {
         // Clients may have written meanwhile to a source that cannot pause writes.
         self.catch_up()?;
         if let Some(at) = self.writes().iter().zip(&writes).position(|(now, before)| now != before) {
-            return Err(Ended::Lost(format!("clients still write to {}", self.reporter.address(at))));
+            return Err(Ended::Lost(format!("clients still write to {}", self.sources[at].server)));
         }
         if self.disruptions()? != disruptions {
             return Err(Ended::Lost(
@@ -113,9 +113,8 @@ impl Import<'_> {
     /// Has the workers compare their keys. Returns for each source how many keys were compared, and how many were
     /// copied again.
     fn compare(&mut self, is_last: bool, until: Option<Instant>) -> Result<Vec<(u64, u64)>, Ended> {
-        for at in 0..self.sources.len() {
-            let info = self.sources[at].info();
-            let info = info.map_err(|why| Ended::Lost(format!("{}: {why}", self.reporter.address(at))))?;
+        for (at, source) in self.sources.iter_mut().enumerate() {
+            let info = source.info().map_err(|why| Ended::Lost(format!("{}: {why}", source.server)))?;
             let dbs: Vec<u32> = info.databases().into_keys().collect();
             self.shared.of(at).check = Some(Comparison::new(&dbs, is_last, until));
         }
@@ -130,16 +129,14 @@ impl Import<'_> {
         let checks: Vec<_> = self.shared.all().map(|mut state| state.check.take()).collect();
         done?;
         let mut compared = Vec::new();
-        for (at, check) in checks.into_iter().enumerate() {
+        for (RedisSource { server, .. }, check) in self.sources.iter().zip(checks) {
             let Some(check) = check else { continue };
             if let Some(why) = check.failed {
-                let address = self.reporter.address(at);
-                return Err(Ended::Lost(format!("keys of {address} cannot be compared: {why}")));
+                return Err(Ended::Lost(format!("keys of {server} cannot be compared: {why}")));
             }
             if !check.differing.is_empty() {
                 let names: Vec<String> = check.differing.iter().map(ToString::to_string).collect();
-                let address = self.reporter.address(at);
-                return Err(Ended::Lost(format!("these keys of {address} differ: {}", names.join(", "))));
+                return Err(Ended::Lost(format!("these keys of {server} differ: {}", names.join(", "))));
             }
             compared.push((check.compared, check.repaired));
         }

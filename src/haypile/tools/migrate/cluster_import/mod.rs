@@ -36,12 +36,10 @@ use super::target::by_key::{DbKey, KeyRouter};
 use crate::tools::operator::{stop_on_signal, typed};
 use begin::Begun;
 use dial::access::Server;
-use haypile_base::util::locked;
 use haypile_cluster::cli::ClusterArgs;
 use haypile_cluster::view::View;
 use report::Reporter;
 use shared::{Phase, Shared};
-use stale_keys::StaleKeySearch;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -273,19 +271,5 @@ impl Import<'_> {
                 sleep(PAUSE);
             }
         }
-    }
-
-    /// Removes keys that no source has. Returns how many.
-    fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
-        let tables = locked(&self.shared.claimed).all();
-        let mut search = StaleKeySearch {
-            shared: self.shared,
-            router: &mut self.router,
-            sources: &mut self.sources,
-            dbs: &tables,
-            except: &self.marker.name(),
-            pause: &mut self.pause,
-        };
-        search.run(until)
     }
 }

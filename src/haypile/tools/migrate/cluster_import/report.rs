@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 const FIRST: Duration = Duration::from_secs(10);
 const EVERY_MAX: Duration = Duration::from_secs(120);
 
+#[derive(Default)]
 struct Reported {
     address: String,
     /// How many keys the source had at the start.
@@ -29,20 +30,9 @@ pub struct Reporter {
 impl Reporter {
     /// `sources` has the address and the number of keys of each source.
     pub fn new(sources: Vec<(String, u64)>) -> Reporter {
-        let told = |(address, keys)| Reported {
-            address,
-            keys,
-            phase: Phase::Connecting,
-            copies: 0,
-            problem: Problem::default(),
-            remarks: BTreeSet::new(),
-        };
+        let told = |(address, keys)| Reported { address, keys, ..Reported::default() };
         let sources = sources.into_iter().map(told).collect();
         Reporter { sources, problem: Problem::default(), due: Instant::now() + FIRST, every: FIRST }
-    }
-
-    pub fn address(&self, source: usize) -> &str {
-        &self.sources[source].address
     }
 
     /// Prints a problem of the cluster, unless it is the same as last time.

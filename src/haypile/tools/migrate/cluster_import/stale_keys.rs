@@ -4,11 +4,11 @@
 //! create a key again at any moment. So no worker writes while keys are removed, and each worker learns the offset of
 //! its source's stream at which the key did not exist.
 
-use super::shared::Shared;
-use crate::tools::migrate::cutover::Pause;
-use crate::tools::migrate::source::redis::client::{RedisSource, parse_scan};
-use crate::tools::migrate::target::by_key::{DbKey, KeyRouter, Needs, Step, StepFailure};
+use super::Import;
+use crate::tools::migrate::source::redis::client::parse_scan;
+use crate::tools::migrate::target::by_key::{Needs, Step, StepFailure};
 use crate::tools::operator::Problem;
+use haypile_base::util::locked;
 use std::sync::PoisonError;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -17,29 +17,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// While a worker has more covered keys than this, the search waits for it to catch up.
 const COVERED_MAX: usize = 100_000;
 
-pub struct StaleKeySearch<'s> {
-    pub shared: &'s Shared,
-    pub router: &'s mut KeyRouter,
-    pub sources: &'s mut [RedisSource],
-    /// The tables that the import has claimed.
-    pub dbs: &'s [u32],
-    /// The import's own key, which no source has.
-    pub except: &'s DbKey,
-    pub pause: &'s mut Pause,
-}
-
-impl StaleKeySearch<'_> {
-    /// Returns how many keys were removed. The search stops at `until`, even if it is not complete.
-    pub fn run(&mut self, until: Option<Instant>) -> Result<u64, String> {
-        let mut removed = 0;
-        for db in self.dbs {
+impl Import<'_> {
+    /// Searches the tables that the import has claimed, and returns how many keys were removed. The search stops at
+    /// `until`, even if it is not complete.
+    pub fn search_all(&mut self, until: Option<Instant>) -> Result<u64, String> {
+        let tables = locked(&self.shared.claimed).all();
+        let (marker, mut removed) = (self.marker.name(), 0);
+        for db in tables {
             let mut cursor = b"0".to_vec();
             loop {
-                let page = self.router.ask(*db, &[b"SCAN", &cursor, b"COUNT", b"500"])?;
+                let page = self.router.ask(db, &[b"SCAN", &cursor, b"COUNT", b"500"])?;
                 let (next, mut keys) = parse_scan(&page)?;
-                keys.retain(|key| self.except.db != *db || self.except.key != *key);
-                removed += self.remove(*db, &keys)?;
-                self.pause.keep(self.sources)?;
+                keys.retain(|key| marker.db != db || marker.key != *key);
+                removed += self.remove_stale(db, &keys)?;
+                self.pause.keep(&mut self.sources)?;
                 if next == b"0" {
                     break;
                 }
@@ -55,7 +46,7 @@ impl StaleKeySearch<'_> {
     /// The keys that no source has, and for each source the offset at which it was asked.
     fn missing<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<(Vec<&'k [u8]>, Vec<u64>), String> {
         let (mut keys, mut offsets) = (keys.to_vec(), Vec::new());
-        for source in &mut *self.sources {
+        for source in &mut self.sources {
             if keys.is_empty() {
                 break;
             }
@@ -68,7 +59,7 @@ impl StaleKeySearch<'_> {
         Ok((keys, offsets))
     }
 
-    fn remove(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<u64, String> {
+    fn remove_stale(&mut self, db: u32, keys: &[Vec<u8>]) -> Result<u64, String> {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         // Most keys exist at a source, so check first without stopping the workers.
         let (keys, _) = self.missing(db, &keys)?;

@@ -79,7 +79,7 @@ impl<'s> Worker<'s> {
             skips: Skips::new(skips, format!("{}: ", source.server)),
             source,
             router,
-            splitter: Splitter::new(),
+            splitter: Splitter::default(),
             steps: Vec::new(),
             step_bytes: 0,
             doubtful: BTreeSet::new(),

@@ -86,7 +86,7 @@ impl Copier {
             marker: marker.name(),
             claimed: marker.claimed.clone(),
             large: HashMap::new(),
-            splitter: Splitter::new(),
+            splitter: Splitter::default(),
             keys_at_once: 16,
             skips: Skips::new(skips, String::new()),
         }

@@ -64,7 +64,7 @@ const LAG_SHOWN: Duration = Duration::from_secs(5);
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
 
 /// The options of the command line.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Choices {
     pub replace: bool,
     pub finish: bool,

@@ -145,14 +145,10 @@ impl Script {
         let mut out = Vec::with_capacity(self.args.len() + 1000);
         encode::array_header(3 + 1 + self.keys.len() + 2 + self.count, &mut out);
         let keys = (self.keys.len() + 1).to_string();
-        [b"EVAL", APPLY.as_bytes(), keys.as_bytes(), marker.as_bytes()]
-            .iter()
-            .chain(&self.keys.iter().map(Vec::as_slice).collect::<Vec<_>>())
-            .for_each(|word| encode::bulk(word, &mut out));
-        let before = before.map(|position| position.to_string()).unwrap_or_default();
-        [before, self.after.to_string()]
-            .iter()
-            .for_each(|position| encode::bulk(position.as_bytes(), &mut out));
+        let positions = [before.map_or_default(|before| before.to_string()), self.after.to_string()];
+        ["EVAL", APPLY, &keys, marker].iter().for_each(|word| encode::bulk(word.as_bytes(), &mut out));
+        self.keys.iter().for_each(|key| encode::bulk(key, &mut out));
+        positions.iter().for_each(|position| encode::bulk(position.as_bytes(), &mut out));
         out.extend_from_slice(&self.args);
         out
     }
@@ -208,8 +204,7 @@ impl<'v> ClusterReceiver<'v> {
     }
 
     fn write_progress(&mut self, note: &str) -> Result<(), String> {
-        let pika = self.pika.clone();
-        self.router.ask(0, &[b"HSET", KEY.as_bytes(), pika.as_bytes(), note.as_bytes()]).map(drop)
+        self.router.ask(0, &[b"HSET", KEY.as_bytes(), self.pika.as_bytes(), note.as_bytes()]).map(drop)
     }
 
     /// A table that the cluster lacks counts as the first one here, and the nodes refuse to select it.

@@ -146,7 +146,7 @@ impl<'t> PikaSync<'t> {
         mut begun: Option<(Box<dyn Receiver + 't>, PikaLink)>,
         stop: &AtomicBool,
     ) -> Result<(), String> {
-        let mut reporter = Reporter::new(self.address);
+        let mut reporter = Reporter { address: self.address, ..Reporter::default() };
         loop {
             let both = || {
                 let mut receiver = self.receiver().map_err(Ended::Lost)?;
@@ -251,6 +251,7 @@ fn stopped(refusal: &str) -> String {
 }
 
 /// Prints the progress and problems of the replication, each once.
+#[derive(Default)]
 struct Reporter<'a> {
     address: &'a str,
     /// The names of refused commands, and the number of refused writes.
@@ -261,19 +262,7 @@ struct Reporter<'a> {
     waits: bool,
 }
 
-impl<'a> Reporter<'a> {
-    fn new(address: &'a str) -> Reporter<'a> {
-        let (refused, refusals) = (BTreeSet::new(), 0);
-        Reporter {
-            address,
-            refused,
-            refusals,
-            problem: Problem::default(),
-            is_caught_up: false,
-            waits: false,
-        }
-    }
-
+impl Reporter<'_> {
     fn lost(&mut self, why: String) {
         self.is_caught_up = false;
         self.problem.report(self.address, &why);

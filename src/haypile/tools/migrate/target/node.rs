@@ -17,7 +17,7 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 #[derive(clap::Args)]
 pub struct NodeOptions {
     #[command(flatten)]
-    server: Named,
+    pub server: Named,
     /// A data directory that no server uses, instead of a running server.
     #[arg(long, conflicts_with_all = ["host", "port", "uri", "user", "password", "tls"])]
     data_dir: Option<PathBuf>,
@@ -27,15 +27,6 @@ impl NodeOptions {
     /// Whether the node runs in another process.
     pub fn is_running(&self) -> bool {
         self.data_dir.is_none()
-    }
-
-    pub fn access(&self) -> &dial::access::Access {
-        self.server.access()
-    }
-
-    /// See `Named::share_encryption`.
-    pub fn share_encryption(&mut self) {
-        self.server.share_encryption();
     }
 
     /// Fails for a directory without data, in which a node would create an empty data set.

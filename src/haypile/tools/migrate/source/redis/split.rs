@@ -39,6 +39,7 @@ fn is_one_of(name: &str, names: &[&str]) -> bool {
     names.iter().any(|one| name.eq_ignore_ascii_case(one))
 }
 
+#[derive(Default)]
 pub struct Splitter {
     table: CommandTable,
     parser: Parser,
@@ -47,10 +48,6 @@ pub struct Splitter {
 }
 
 impl Splitter {
-    pub fn new() -> Splitter {
-        Splitter { table: CommandTable::default(), parser: Parser::new(), fields_expire: false }
-    }
-
     /// `command` must be one complete command.
     pub fn read(&mut self, command: &[u8], db: u32) -> Vec<Effect> {
         let found = match self.parser.parse(command, &command::limits()) {
@@ -209,14 +206,14 @@ mod tests {
             Effect::Emptied => "emptied".into(),
             Effect::Unclear(name) => format!("unclear {name}"),
         };
-        let effects = Splitter::new().read(&command, 2);
+        let effects = Splitter::default().read(&command, 2);
         effects.iter().map(shown).collect::<Vec<_>>().join(", ")
     }
 
     fn effects_of(line: &str) -> (&str, Vec<Effect>) {
         let (mut command, words) = (Vec::new(), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         encode::command(words.into_iter(), &mut command);
-        (line.split(' ').next().unwrap_or_default(), Splitter::new().read(&command, 0))
+        (line.split(' ').next().unwrap_or_default(), Splitter::default().read(&command, 0))
     }
 
     #[test]
