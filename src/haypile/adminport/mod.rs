@@ -168,7 +168,7 @@ async fn answer(
     }
     if request.method() == Method::POST && request.uri().path() == "/api/orders" {
         let registry = pages.borrow_mut().registry();
-        return orders::answer(door, registry, request).await;
+        return login::response(orders::answer(door, registry, request).await);
     }
     pages.borrow_mut().answer(&request)
 }

@@ -2,7 +2,6 @@
 //!
 //! It needs a login (`login.rs`). Must not know what orders mean.
 
-use super::Page;
 use super::login::{self, LoginThrottle, Refused, refused};
 use haypile_base::limits;
 use haypile_cluster::orders::{Order, Proposal, give, propose};
@@ -14,14 +13,6 @@ use tokio::time::timeout;
 
 /// `registry`: that of the node's cluster, and where the node is reached. None: it is in no cluster.
 pub async fn answer(
-    door: &LoginThrottle,
-    registry: Option<(AnyRegistry, String)>,
-    request: Request<Incoming>,
-) -> Page {
-    login::response(take(door, registry, request).await)
-}
-
-async fn take(
     door: &LoginThrottle,
     registry: Option<(AnyRegistry, String)>,
     request: Request<Incoming>,

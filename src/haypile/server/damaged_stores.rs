@@ -16,7 +16,7 @@ use haypile_base::error::Fault;
 use haypile_base::limits::OTHER_COPY_WAIT;
 use haypile_base::slot::ShardId;
 use haypile_base::slot::assignment::{Assignment, Peer};
-use haypile_base::slot::set::SlotSet;
+use haypile_base::slot::set::{self, SlotSet};
 use haypile_control::other_members;
 use haypile_control::primary::replica_list::{self, Asker};
 use haypile_control::replica::incomplete;
@@ -201,7 +201,10 @@ fn find_copies(
     if let Some(roles) = roles {
         let lacking =
             patiently(config, || slot_copies::lacking(config, data, roles, slots)).map_err(silent)?;
-        return if lacking.is_empty() { Ok(()) } else { Err(slot_copies::refusal(&lacking, way_out)) };
+        let shown = set::shown_all(&lacking);
+        return lacking
+            .is_empty()
+            .ok_or(format!("no other node is known to have the slots {shown}. {way_out}"));
     }
     let copies = other_copies(config, data, slots).map_err(|why| why.to_string())?;
     let copies = copies.filter(|copies| !copies.iter().any(Vec::is_empty)).ok_or(alone)?;

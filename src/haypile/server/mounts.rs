@@ -5,7 +5,7 @@
 
 use haypile_base::config::Config;
 use haypile_base::util::atomic_file;
-use haypile_base::util::files::if_there;
+use haypile_base::util::files::{at_path, if_there};
 use haypile_storage::disks::{DISK_FILE, listed, resolved};
 use std::collections::BTreeMap;
 use std::fs;
@@ -79,8 +79,8 @@ impl Mounts {
         if notes == self.notes()? {
             return Ok(());
         }
-        let text = toml::to_string(&notes).map_err(|error| self.at(&error))?;
-        atomic_file::replace(&self.file, text.as_bytes()).map_err(|error| self.at(&error))
+        let text = toml::to_string(&notes).map_err(at_path(&self.file))?;
+        atomic_file::replace(&self.file, text.as_bytes()).map_err(at_path(&self.file))
     }
 
     /// Whether one of the node's other disks is missing or empty, which explains a refused start.
@@ -90,12 +90,7 @@ impl Mounts {
     }
 
     fn notes(&self) -> Result<Notes, String> {
-        toml::from_str(&read_if_there(&self.file).map_err(|error| self.at(&error))?)
-            .map_err(|error| self.at(&error))
-    }
-
-    fn at(&self, error: &dyn std::fmt::Display) -> String {
-        format!("{}: {error}", self.file.display())
+        toml::from_str(&read_if_there(&self.file).map_err(at_path(&self.file))?).map_err(at_path(&self.file))
     }
 }
 

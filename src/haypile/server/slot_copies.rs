@@ -39,10 +39,6 @@ pub(super) fn lacking(
     if lacking.is_empty() || failures.is_empty() { Ok(lacking) } else { Err(failures.join("; ")) }
 }
 
-pub(super) fn refusal(lacking: &TableSlots, way_out: &str) -> String {
-    format!("no other node is known to have the slots {}. {way_out}", set::shown_all(lacking))
-}
-
 /// Must precede setting these slots aside. A transaction may span all slots that come from one primary, so none of those
 /// can be read until it has sent the rest. Other primaries are left out: they may need their records back from here.
 pub(super) fn note_incomplete(

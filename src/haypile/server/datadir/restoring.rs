@@ -4,14 +4,14 @@ use super::{DataDir, Identity, Wanted, at, fresh, lock, write};
 use haypile_base::error::Fault;
 use haypile_base::slot::ShardId;
 use haypile_base::util::atomic_file;
-use haypile_base::util::files::create_dirs;
+use haypile_base::util::files::{at_path, create_dirs, sync_dir};
 use haypile_replication::archive::{UNFINISHED, is_download, remove_downloads, scratch};
 use haypile_storage::checkpoint::is_settings_file;
 use haypile_storage::disks::{
     DISK_FILE, Disks, FORMAT_WITH_DISKS, LIST_FILE, check_apart, is_same, shard_name,
 };
 use haypile_storage::own_files;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -72,23 +72,22 @@ fn fill_disks(
     dirs: &[PathBuf],
     fill: impl FnOnce() -> Result<(), String>,
 ) -> Result<(), String> {
-    let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
     // If the process is killed, these show that the other files belong to a restore.
     for mark in dirs.iter().map(|dir| dir.join(UNFINISHED)).chain([path.join(UNFINISHED)]) {
-        fs::create_dir_all(&mark).map_err(|error| failed(&mark, error))?;
+        fs::create_dir_all(&mark).map_err(at_path(&mark))?;
     }
     let disks = Disks::create(path, (&identity.id, identity.shards), dirs)?;
     let elsewhere = || (0..identity.shards).map(ShardId).filter(|shard| disks.path_of(*shard) != path);
     for shard in elsewhere() {
-        symlink(disks.shard_dir(shard), path.join(shard_name(shard))).map_err(|error| failed(path, error))?;
+        symlink(disks.shard_dir(shard), path.join(shard_name(shard))).map_err(at_path(path))?;
     }
     fill()?;
     for shard in elsewhere() {
         let dir = disks.shard_dir(shard);
         for dir in [dir.join("db"), dir.join("log"), dir] {
-            File::open(&dir).and_then(|dir| dir.sync_all()).map_err(|error| failed(&dir, error))?;
+            sync_dir(&dir).map_err(at_path(&dir))?;
         }
-        fs::remove_file(path.join(shard_name(shard))).map_err(|error| failed(path, error))?;
+        fs::remove_file(path.join(shard_name(shard))).map_err(at_path(path))?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use log::LogReport;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
             false => repair(&dir, &checked),
         };
         damaged = !done;
-        written = written.and_then(|()| said.iter().try_for_each(|text| report::line(&mut out, text)));
+        written = written.and_then(|()| said.iter().try_for_each(|text| writeln!(out, "{text}")));
     }
     match written {
         // A reader that closes its end early, as `head` does, is no error.

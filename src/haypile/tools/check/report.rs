@@ -6,10 +6,6 @@ use haypile_storage::store::{Content, Generation, StoreHead};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-pub fn line(out: &mut dyn Write, text: &str) -> io::Result<()> {
-    writeln!(out, "{text}")
-}
-
 pub fn write(out: &mut dyn Write, dir: &DataDir, checked: &Checked, slots: bool) -> io::Result<()> {
     let identity = &dir.identity;
     writeln!(
@@ -127,8 +123,8 @@ fn start(out: &mut dyn Write, checked: &Checked, at: usize) -> io::Result<()> {
     let shard = &checked.shards[at];
     let (Ok((head, _)), Ok(seen)) = (&shard.store, &shard.seen) else {
         return match shard.is_damaged {
-            true => line(out, "  a start   would go on with what can be read of the file"),
-            false => line(out, "  a start   would be refused"),
+            true => writeln!(out, "  a start   would go on with what can be read of the file"),
+            false => writeln!(out, "  a start   would be refused"),
         };
     };
     let end = checked.ends.as_ref().map_or(seen.end, |ends| ends[at]);
