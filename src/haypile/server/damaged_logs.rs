@@ -41,15 +41,10 @@ impl ShardLog {
 
     /// Reads it as a start does.
     pub fn read(&self) -> Result<(), LogError> {
-        self.end().map(drop)
+        self.transactions().map(drop)
     }
 
-    /// The first LSN behind it.
-    pub fn end(&self) -> Result<Lsn, LogError> {
-        self.transactions().map(|found| found.end)
-    }
-
-    fn transactions(&self) -> Result<LogTransactions, LogError> {
+    pub(super) fn transactions(&self) -> Result<LogTransactions, LogError> {
         let (after, persisted) = (Lsn(self.head.complete_lsn), Lsn(self.head.persisted_lsn));
         let resume = Resume { after, persisted, skips_ends: false };
         read_transactions(&RealDisk, &self.log, resume, self.head.whole_floor)

@@ -128,8 +128,8 @@ fn lost_part(data: &DataDir, shard: ShardId) -> Option<String> {
     // The highest number means that it is not known.
     let needed = needed_lsn(&home).ok().filter(|lsn| *lsn != u64::MAX)?;
     let log = ShardLog::open(data, shard).ok().filter(|log| log.head.complete_lsn < needed)?;
-    let is_lost =
-        log.end().map_or_else(|error| matches!(error, LogError::Damage { .. }), |end| end.0 <= needed);
+    let is_damage = |error| matches!(error, LogError::Damage { .. });
+    let is_lost = log.transactions().map_or_else(is_damage, |found| found.end.0 <= needed);
     is_lost.then(|| format!("the files of shard {} have a part of records that its log has lost", shard.0))
 }
 

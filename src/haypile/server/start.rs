@@ -53,7 +53,7 @@ use haypile_io::runtime::doorbell::Doorbell;
 use haypile_io::runtime::executor;
 use haypile_io::runtime::lanes::{Lanes, Mesh};
 use haypile_io::runtime::reaper;
-use haypile_io::runtime::ring::{RingLimits, SocketRing};
+use haypile_io::runtime::ring::SocketRing;
 use haypile_io::runtime::sleeper::Sleeper;
 use haypile_replication::archive::location::{Location, is_remote};
 use haypile_replication::archive::ship::{ArchiveRequests, Shipper, Shipping};
@@ -72,20 +72,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// What a core is started with.
+/// What a core is started with, beside `Common`.
 struct CorePlan {
-    place: CoreSetup,
-    config: Arc<Config>,
-    node: NodeShared,
-    published: Arc<Published>,
-    budget: MemoryBudget,
-    ring: RingLimits,
+    core: CoreId,
     listeners: Listeners<OwnedFd>,
     shards: Vec<ShardPlan>,
     /// How much of each log is kept for standbys at first, if there are any.
     standby_log_bytes: Option<u64>,
-    stable_lsns: Arc<StableLsns>,
-    shared: Arc<Shared>,
     /// The core reports when it has replayed its shards, and then waits for its wiring.
     ready: Sender<Ready>,
     wiring: Receiver<CoreWiring>,
@@ -162,7 +155,7 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
     let cluster = cluster(&config, &data)?;
     let own = cluster.as_ref().map(|(_, address)| address);
     let published = Arc::new(Published::with_disks(shard_count, data.disks.clone()));
-    let common = Common {
+    let common = Arc::new(Common {
         map: slot_map(&data, cores).assign(assignment(&config, &data, own)?).reached_at(own.cloned()),
         shared: Arc::new(Shared::new(cores, descriptors.of_clients(), log_level, cluster.is_some())),
         node: node_shared((&config, purpose), cores, &published, &data)?,
@@ -177,7 +170,7 @@ pub(super) fn serve(loaded: Loaded, log_level: LevelHandle, purpose: Purpose) ->
         cores,
         budget,
         cpus,
-    };
+    });
     let mut pools = Pools::start(&common.config, shard_count, &common.cpus)?;
     let started = start_cores(&common, plans, listeners)?;
     let bells = await_cores(&common, &started.ready)?;
@@ -356,7 +349,7 @@ struct StartedCores {
 }
 
 fn start_cores(
-    common: &Common,
+    common: &Arc<Common>,
     plans: Vec<ShardPlan>,
     listeners: Vec<Listeners<OwnedFd>>,
 ) -> Result<StartedCores, Fault> {
@@ -365,8 +358,6 @@ fn start_cores(
     for plan in plans {
         by_core[usize::from(common.map.owner(plan.shard).0)].push(plan);
     }
-    let identity = &common.data.identity;
-    let addresses = core_addresses(&common.config, &identity.id, common.cores);
     let standby_log_bytes = standby_log_bytes(common)?;
     let failed: Arc<Mutex<Option<Fault>>> = Arc::default();
     let (ready, all_ready) = channel();
@@ -375,30 +366,15 @@ fn start_cores(
         let (wiring, receive) = channel();
         wirings.push(wiring);
         let plan = CorePlan {
-            place: CoreSetup {
-                core: CoreId(core as u16),
-                cores: common.cores,
-                hash: identity.hash(),
-                map: common.map.clone(),
-                config_file: common.config_file.clone(),
-                run_id: identity.id.clone(),
-                addresses: addresses.clone(),
-            },
-            config: common.config.clone(),
-            node: common.node.clone(),
-            published: common.published.clone(),
-            budget: common.budget.clone(),
-            ring: common.rings.limits,
+            core: CoreId(core as u16),
             listeners,
             shards,
             standby_log_bytes,
-            stable_lsns: common.stable_lsns.clone(),
-            shared: common.shared.clone(),
             ready: ready.clone(),
             wiring: receive,
         };
-        let (failed, ready) = (failed.clone(), ready.clone());
-        let run = move || match prepare_core(plan) {
+        let (of_all, failed, ready) = (common.clone(), failed.clone(), ready.clone());
+        let run = move || match prepare_core(&of_all, plan) {
             Err(fault) => {
                 // If the channel closed first, the main thread would end the process before the cause is logged.
                 let _still_open = ready;
@@ -606,45 +582,54 @@ fn start_admin_port(config: &Config) -> Result<Option<Sender<Attached>>, Fault> 
 }
 
 /// Replays the shards of a core, and waits for the other cores. Returns the core and what it needs to run.
-fn prepare_core(plan: CorePlan) -> Result<(Serving, Links), Fault> {
+fn prepare_core(common: &Common, plan: CorePlan) -> Result<(Serving, Links), Fault> {
+    let Common { config, data: DataDir { identity, .. }, budget, map, .. } = common;
     let mut clock = Clock::system();
     let ring_failed = |error| Fault::new("making the socket ring", error);
-    let on = backend::chosen(&plan.config);
-    let mut ring = executor::once_freed(|| SocketRing::new(on, plan.ring)).map_err(ring_failed)?;
+    let on = backend::chosen(config);
+    let mut ring = executor::once_freed(|| SocketRing::new(on, common.rings.limits)).map_err(ring_failed)?;
     let setting = CoreSettings {
-        notify: plan.config.notify_keyspace_events.noted(),
-        core: plan.place.core,
-        hash: plan.place.hash,
-        tables: plan.config.databases,
-        reply_max_elements: plan.config.reply_max_elements,
-        reply_max_bytes: plan.config.reply_max_bytes,
-        consensus_level: plan.config.consensus_level,
-        value_max_bytes: plan.budget.value_max,
+        notify: config.notify_keyspace_events.noted(),
+        core: plan.core,
+        hash: identity.hash(),
+        tables: config.databases,
+        reply_max_elements: config.reply_max_elements,
+        reply_max_bytes: config.reply_max_bytes,
+        consensus_level: config.consensus_level,
+        value_max_bytes: budget.value_max,
     };
-    let fsync = plan.config.appendfsync;
-    let replay = |shard| recovery::replay(shard, &plan.budget, fsync, plan.stable_lsns.clone(), &mut clock);
+    let fsync = config.appendfsync;
+    let replay = |shard| recovery::replay(shard, budget, fsync, common.stable_lsns.clone(), &mut clock);
     let mut shards = plan.shards.into_iter().map(replay).collect::<Result<Vec<_>, Fault>>()?;
     if let Some(bytes) = plan.standby_log_bytes {
         shards.iter_mut().for_each(|(shard, _)| shard.log.hold_for_readers(Some(Lsn::ZERO), bytes));
     }
     let databases = shards.iter().map(|(shard, _)| {
-        databases::needed(&shard.data, &plan.place.map, plan.config.databases, clock.now_ms())
+        databases::needed(&shard.data, map, config.databases, clock.now_ms())
             .map_err(|error| Fault::new(format!("looking for keys in shard {}", shard.id.0), error))
     });
     let databases = databases.collect::<Result<Vec<_>, Fault>>()?.into_iter().max().unwrap_or(0);
     plan.ready
-        .send(Ready { core: plan.place.core, bell: ring.doorbell(), databases })
+        .send(Ready { core: plan.core, bell: ring.doorbell(), databases })
         .map_err(|_| Fault::new("starting", "the start was given up"))?;
     // The wiring arrives when every core has replayed its shards. Until then no log may grow.
     let wiring = plan.wiring.recv().map_err(|_| Fault::new("starting", "the start was given up"))?;
     let listeners = plan.listeners.try_map(|listener| ring.listen(listener)).map_err(ring_failed)?;
-    let map = plan.place.map.clone();
-    let mut owner = Owner::new(setting, map, clock, shards, wiring.pools, plan.published);
-    let reply_bytes = plan.budget.output_buffers as usize / usize::from(plan.budget.cores);
+    let mut owner = Owner::new(setting, map.clone(), clock, shards, wiring.pools, common.published.clone());
+    let reply_bytes = budget.output_buffers as usize / usize::from(budget.cores);
     owner.tasks.postponed = Postponed::new(reply_bytes.max(limits::OUTPUT_PAUSE_BYTES));
-    owner.context.resume_expire_limit(&plan.config.data_dir);
-    let node = Node::new(plan.place, plan.config, plan.node);
-    let core = Core::new(owner, node, plan.shared);
+    owner.context.resume_expire_limit(&config.data_dir);
+    let place = CoreSetup {
+        core: plan.core,
+        cores: common.cores,
+        hash: identity.hash(),
+        map: map.clone(),
+        config_file: common.config_file.clone(),
+        run_id: identity.id.clone(),
+        addresses: core_addresses(config, &identity.id, common.cores),
+    };
+    let node = Node::new(place, config.clone(), common.node.clone());
+    let core = Core::new(owner, node, common.shared.clone());
     let links = Links { lanes: wiring.lanes, doorbells: wiring.doorbells };
     Ok((Serving::new(ring, listeners, core), links))
 }
