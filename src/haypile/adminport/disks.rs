@@ -50,9 +50,6 @@ const GAUGES: [Gauge; 5] = [
 
 pub fn samples(page: &mut Page, disks: &[DiskFigures]) {
     for (name, help, figure) in GAUGES.into_iter().filter(|_| !disks.is_empty()) {
-        page.family(name, Kind::Gauge, help);
-        for disk in disks {
-            page.sample(name, &[("path", &disk.path)], figure(disk));
-        }
+        page.by_label((name, Kind::Gauge, help), "path", disks.iter().map(|disk| (&disk.path, figure(disk))));
     }
 }

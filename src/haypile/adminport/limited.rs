@@ -19,9 +19,6 @@ const FIGURES: [Figure; 6] = [
 pub fn samples(page: &mut Page) {
     let all: Vec<_> = meter::all().iter().map(|meter| (meter.tenant.to_string(), meter.counts())).collect();
     for (name, kind, help, figure) in FIGURES.into_iter().filter(|_| !all.is_empty()) {
-        page.family(name, kind, help);
-        for (tenant, counts) in &all {
-            page.sample(name, &[("limit", tenant)], figure(counts));
-        }
+        page.by_label((name, kind, help), "limit", all.iter().map(|(tenant, of)| (tenant, figure(of))));
     }
 }

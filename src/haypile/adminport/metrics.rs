@@ -233,11 +233,8 @@ pub fn page(facts: &Facts, reports: &[CoreReport]) -> String {
         super::standby::samples(&mut page, &overview);
     }
     disks::samples(&mut page, &disks::figures(&facts.disks, reports));
-    for (name, kind, help, figure) in CORE {
-        page.family(name, *kind, help);
-        for (core, report) in reports.iter().enumerate() {
-            page.sample(name, &[("core", &core)], figure(&report.stats));
-        }
+    for &(name, kind, help, figure) in CORE {
+        page.by_label((name, kind, help), "core", reports.iter().map(|of| figure(&of.stats)).enumerate());
     }
     for (name, kind, help, figure) in SHARD {
         page.family(name, *kind, help);
@@ -255,14 +252,10 @@ pub fn page(facts: &Facts, reports: &[CoreReport]) -> String {
 fn node(page: &mut Page, facts: &Facts, reports: &[CoreReport]) {
     page.family("haypile_build_info", Kind::Gauge, "1; the label says which version this is.");
     page.sample("haypile_build_info", &[("version", &env!("CARGO_PKG_VERSION"))], 1);
-    page.family("haypile_memory_limit_bytes", Kind::Gauge, "How the memory budget is divided.");
-    for (line, bytes) in facts.ledger.lines() {
-        page.sample("haypile_memory_limit_bytes", &[("line", &line)], bytes);
-    }
-    page.family("haypile_memory_used_bytes", Kind::Gauge, "Lines of the budget whose use is counted.");
-    for (line, bytes) in memory_used(facts, reports) {
-        page.sample("haypile_memory_used_bytes", &[("line", &line)], bytes);
-    }
+    let help = "How the memory budget is divided.";
+    page.by_label(("haypile_memory_limit_bytes", Kind::Gauge, help), "line", facts.ledger.lines());
+    let help = "Lines of the budget whose use is counted.";
+    page.by_label(("haypile_memory_used_bytes", Kind::Gauge, help), "line", memory_used(facts, reports));
     let help = "When the process started, since the epoch.";
     page.single("process_start_time_seconds", Kind::Gauge, help, facts.started_ms as f64 / 1e3);
     process::samples(page, reports.iter().map(|report| report.stats.input_bytes).sum());
@@ -348,22 +341,12 @@ fn by_address(replicas: &[ReplicaStatus]) -> BTreeMap<(&str, u16), ReplicaStatus
 fn archive(page: &mut Page, facts: &Facts) {
     let archived = facts.archive.lock().clone();
     if !archived.of_cluster.is_empty() {
-        let name = "haypile_cluster_backup_timestamp_seconds";
-        page.family(
-            name,
-            Kind::Gauge,
-            "The last moment of the cluster's archive or scheduled backups; 0: none yet.",
-        );
-        archived
-            .of_cluster
-            .iter()
-            .for_each(|(kind, (time_ms, _))| page.sample(name, &[("kind", kind)], *time_ms as f64 / 1e3));
-        let name = "haypile_cluster_backup_failing";
-        page.family(name, Kind::Gauge, "1 if the last attempt to add to them has failed.");
-        archived
-            .of_cluster
-            .iter()
-            .for_each(|(kind, (_, why))| page.sample(name, &[("kind", kind)], u8::from(why.is_some())));
+        let help = "The last moment of the cluster's archive or scheduled backups; 0: none yet.";
+        let times = archived.of_cluster.iter().map(|(kind, (time_ms, _))| (kind, *time_ms as f64 / 1e3));
+        page.by_label(("haypile_cluster_backup_timestamp_seconds", Kind::Gauge, help), "kind", times);
+        let help = "1 if the last attempt to add to them has failed.";
+        let failing = archived.of_cluster.iter().map(|(kind, (_, why))| (kind, u8::from(why.is_some())));
+        page.by_label(("haypile_cluster_backup_failing", Kind::Gauge, help), "kind", failing);
     }
     if !archived.is_on {
         return;
@@ -374,25 +357,18 @@ fn archive(page: &mut Page, facts: &Facts) {
     page.single("haypile_archive_waiting_bytes", Kind::Gauge, help, archived.waiting_bytes);
     let help = "Requests to the archive's store that failed and were sent again.";
     page.single("haypile_archive_retries_total", Kind::Counter, help, archived.retries);
-    let name = "haypile_archive_failing";
-    page.family(name, Kind::Gauge, "1 while this part of keeping the archive fails.");
-    for part in Activity::ALL {
-        page.sample(name, &[("part", &part.name())], u8::from(archived.errors.contains_key(&part)));
-    }
+    let help = "1 while this part of keeping the archive fails.";
+    let failing = Activity::ALL.map(|part| (part.name(), u8::from(archived.errors.contains_key(&part))));
+    page.by_label(("haypile_archive_failing", Kind::Gauge, help), "part", failing);
 }
 
 /// Metrics that exist only in sharding mode.
 fn slots(page: &mut Page, status: &Status) {
     let Some(slots) = &status.slots else { return };
-    page.family("haypile_slots", Kind::Gauge, "Slots by what this node is to them.");
-    page.sample("haypile_slots", &[("role", &"primary")], slots.primary);
-    page.sample("haypile_slots", &[("role", &"follower")], slots.followed);
-    page.sample("haypile_slots", &[("role", &"leaving")], slots.leaving);
-    page.family(
-        "haypile_slot_link_up",
-        Kind::Gauge,
-        "1 while the link to a primary of some of its slots is up.",
-    );
+    let roles = [("primary", slots.primary), ("follower", slots.followed), ("leaving", slots.leaving)];
+    page.by_label(("haypile_slots", Kind::Gauge, "Slots by what this node is to them."), "role", roles);
+    let help = "1 while the link to a primary of some of its slots is up.";
+    page.family("haypile_slot_link_up", Kind::Gauge, help);
     let mut links = BTreeMap::new();
     for (link, _) in &slots.links {
         *links.entry((&link.host, link.port)).or_insert(true) &= link.link == Link::Connected;

@@ -45,6 +45,19 @@ impl Page {
         self.sample(name, &[], value);
     }
 
+    /// A family whose samples differ in one label.
+    pub fn by_label(
+        &mut self,
+        (name, kind, help): (&str, Kind, &str),
+        label: &str,
+        samples: impl IntoIterator<Item = (impl Display, impl Display)>,
+    ) {
+        self.family(name, kind, help);
+        for (of, value) in samples {
+            self.sample(name, &[(label, &of)], value);
+        }
+    }
+
     /// One histogram of a family, in seconds.
     pub fn histogram(&mut self, name: &str, labels: &Labels<'_>, times: &Micros) {
         for power in 0..BUCKETS {

@@ -24,11 +24,8 @@ pub fn samples(page: &mut Page, input_bytes: u64) {
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         page.single("process_open_fds", Kind::Gauge, "Open descriptors.", open.count());
     }
-    let name = "haypile_thread_cpu_seconds_total";
-    page.family(name, Kind::Counter, "User and system time by kind of thread.");
-    for (kind, seconds) in by_kind() {
-        page.sample(name, &[("kind", &kind)], seconds);
-    }
+    let help = "User and system time by kind of thread.";
+    page.by_label(("haypile_thread_cpu_seconds_total", Kind::Counter, help), "kind", by_kind());
 }
 
 /// CPU seconds by kind of thread, which is the thread's name without its number.

@@ -38,10 +38,8 @@ pub fn samples(page: &mut Page, overview: &Overview, now_ms: u64) {
         let racks = of.and_then(|of| Some(("racks", of.racks?)));
         of.map(|of| ("nodes", of.nodes)).into_iter().chain(racks)
     };
-    page.family(REGISTRY, Kind::Gauge, "Nodes or racks that may fail now; -1: there is no quorum.");
-    for (of, count) in counts(all.registry) {
-        page.sample(REGISTRY, &[("of", &of)], count);
-    }
+    let help = "Nodes or racks that may fail now; -1: there is no quorum.";
+    page.by_label((REGISTRY, Kind::Gauge, help), "of", counts(all.registry));
     // All nodes tell, since the one that stalls may miss its scrapes.
     page.family(STALLING, Kind::Gauge, "1 while the process of a node keeps standing still.");
     for seen in overview.nodes.iter().filter(|seen| !is_silent(seen, now_ms)) {
