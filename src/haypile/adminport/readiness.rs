@@ -38,10 +38,8 @@ fn caught_up(overview: Option<&Overview>, slots: Option<&SlotCounts>) -> Result<
         return Err(format!("catching up with {}:{}", link.host, link.port));
     }
     let (has, wanted) = (report.serves + report.copies, wanted_slots(map, &overview.nodes, &overview.own)?);
-    match report.epoch == map.epoch() && has >= wanted {
-        true => Ok(()),
-        false => Err(format!("{has} of this node's {wanted} slots are in use")),
-    }
+    let is_in_place = report.epoch == map.epoch() && has >= wanted;
+    is_in_place.ok_or_else(|| format!("{has} of this node's {wanted} slots are in use"))
 }
 
 /// The number of slots that the node `own` has or is joining. That is not known yet while the map has another

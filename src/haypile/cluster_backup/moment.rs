@@ -219,11 +219,8 @@ impl<'r> Moment<'r> {
 }
 
 fn record_of(item: Result<Item, String>) -> Result<Record, String> {
-    if let Item::Record(record) = item? {
-        Ok(record)
-    } else {
-        Err("a log has something else than records".into())
-    }
+    let Item::Record(record) = item? else { return Err("a log has something else than records".into()) };
+    Ok(record)
 }
 
 /// The data of some tables at a moment.
@@ -396,10 +393,7 @@ pub fn each_record<E: From<String>>(
     }
     skipped.iter().for_each(|table| eprintln!("{repository} has left out table {} in this period", table.0));
     gaps.extend(unread.union(&outstanding).map(|table| format!("of table {}", table.0)));
-    match gaps.is_empty() {
-        true => Ok(()),
-        false => Err(format!("the archive lacks changes {}", gaps.join(", and ")).into()),
-    }
+    gaps.is_empty().ok_or_else(|| format!("the archive lacks changes {}", gaps.join(", and ")).into())
 }
 
 #[cfg(test)]

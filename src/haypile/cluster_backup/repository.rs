@@ -153,12 +153,9 @@ impl Repository {
     pub(super) fn check_owner(&self, cluster: &str, kind: Kind) -> Result<(), String> {
         let (owner, there) = self.origin()?;
         let whose = if owner == cluster { "this" } else { "another" };
-        match (&*owner, there) == (cluster, kind) {
-            true => Ok(()),
-            false => {
-                Err(format!("{self} has the {} of {whose} cluster: choose another location", there.word()))
-            }
-        }
+        ((&*owner, there) == (cluster, kind)).ok_or_else(|| {
+            format!("{self} has the {} of {whose} cluster: choose another location", there.word())
+        })
     }
 
     /// Their numbers, ascending.

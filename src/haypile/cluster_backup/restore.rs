@@ -1,6 +1,6 @@
 //! `haypile cluster restore`: fills an empty cluster, or adds one table to a cluster that is in use.
 
-use super::cut::RETRY_AFTER;
+use super::cut::{RETRY_AFTER, describe};
 use super::load::{self, Loader};
 use super::manifest::named;
 use super::moment::{Data, Moment};
@@ -15,7 +15,6 @@ use haypile_cluster::map::{FIRST, Map, Restore};
 use haypile_cluster::shared::messages::Request as SharedRequest;
 use haypile_cluster::shared::state::decode;
 use haypile_cluster::subcommands::restore::{Plan, Target};
-use haypile_control::cluster_backup::messages::{Request, Response};
 use haypile_replication::archive::fetch::shown;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -314,9 +313,7 @@ fn await_nodes(of: &ClusterArgs, login: &Login) -> Result<bool, String> {
     let needs_login = in_parallel(target.addresses()?, |(id, address)| {
         let mut node = Node::connect(login, Some(&id), &address, ANSWER_WAIT).ok()?;
         loop {
-            let (Response::Description(known), _) = node.ask(&Request::Describe, &[]).ok()? else {
-                return None;
-            };
+            let known = describe(&mut node).ok()?;
             let serves = known.is_in_force && known.map.epoch() >= target.map().epoch();
             if serves || began.elapsed() > ANSWER_WAIT {
                 if !serves {

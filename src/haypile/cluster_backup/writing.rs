@@ -274,11 +274,8 @@ impl<'r> Writing<'r> {
             self.discard(first_run, stored_bytes);
         }
         stored?;
-        if count > 0 {
-            Ok(())
-        } else {
-            Err(Failure::Node(failure.unwrap_or_else(|| "the primaries do not send their slots".into())))
-        }
+        (count > 0)
+            .ok_or_else(|| Failure::Node(failure.unwrap_or("the primaries do not send their slots".into())))
     }
 
     /// Notes that these slots are damaged. Returns how many of them are no longer waited for from now on.

@@ -288,16 +288,12 @@ fn await_whole(store: &Store) -> Result<ExitCode, String> {
 
 /// The source, if one of its nodes answers.
 pub(super) fn find_source(login: &Login, standby: &Standby) -> Option<Description> {
-    let all = in_parallel(&standby.addresses, |address| describe_within(login, address));
+    let ask = |address: &String| describe(&mut Node::connect(login, None, address, SOURCE_WAIT)?);
+    let all = in_parallel(&standby.addresses, ask);
     all.into_iter()
         .flatten()
         .filter(|known| known.cluster == standby.source)
         .max_by_key(|known| known.map.epoch())
-}
-
-fn describe_within(login: &Login, address: &str) -> Option<Description> {
-    let mut node = Node::connect(login, None, address, SOURCE_WAIT).ok()?;
-    describe(&mut node).ok()
 }
 
 pub fn promote(options: &Promote) -> Result<ExitCode, String> {

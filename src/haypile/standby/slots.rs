@@ -297,14 +297,8 @@ impl Own {
         }
         let wanted = self.slots.values().map(|slot| (slot.name, slot.own)).collect();
         let copies = self.nodes.site.await_copies(&self.nodes.map, &wanted, STALL_MAX / 6, true);
-        if copies.have_moved_on || !copies.have_majority {
-            return Err(if copies.have_moved_on {
-                MOVED
-            } else {
-                "most copies of some slots of the standby lag"
-            }
-            .into());
-        }
+        (!copies.have_moved_on).ok_or(MOVED)?;
+        copies.have_majority.ok_or("most copies of some slots of the standby lag")?;
         self.confirmed = wanted;
         Ok(())
     }

@@ -98,10 +98,7 @@ fn of_node(out: &mut dyn Write, place: &str, options: &Options) -> Result<(), Fa
             gaps.extend(missing.iter().map(|lsn| format!("{}:{}", shard.0, lsn.0)));
             printed?;
         }
-        if gaps.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("the archive has gaps that begin at {}", gaps.join(", ")).into())
-        }
+        gaps.is_empty()
+            .ok_or_else(|| format!("the archive has gaps that begin at {}", gaps.join(", ")).into())
     })
 }

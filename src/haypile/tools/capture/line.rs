@@ -109,7 +109,7 @@ pub(super) fn copy_lines(
     entry: &Entry,
     value_bytes: usize,
 ) -> Result<Vec<Value>, &'static str> {
-    let line = || copy_entry(slot, entry, value_bytes);
+    let line = || entry.parts().map(|parts| copy_line(slot, parts, &entry.value, value_bytes));
     let (mut lines, name, page) = match entry.parts()? {
         EntryParts::Element { name, version, sub: [PAGE_TAG, ..] } => {
             (Vec::new(), name, Some((version, entry.value.clone())))
@@ -131,13 +131,6 @@ pub(super) fn copy_lines(
 }
 
 /// A row or an element of a copied slot.
-///
-/// # Errors
-/// What is wrong with the entry.
-pub fn copy_entry(slot: SlotName, entry: &Entry, value_bytes: usize) -> Result<Value, &'static str> {
-    Ok(copy_line(slot, entry.parts()?, &entry.value, value_bytes))
-}
-
 fn copy_line((table, slot): SlotName, parts: EntryParts<'_>, value: &[u8], value_bytes: usize) -> Value {
     let is_element = matches!(parts, EntryParts::Element { .. });
     let mut json = Map::new();
@@ -292,6 +285,10 @@ mod tests {
     use haypile_storage::store::effects::{BodyWriter, Origin};
     use haypile_storage::store::row::Version;
     use haypile_storage::store::tx::Effect;
+
+    fn copy_entry(slot: SlotName, entry: &Entry, value_bytes: usize) -> Result<Value, &'static str> {
+        Ok(copy_line(slot, entry.parts()?, &entry.value, value_bytes))
+    }
 
     fn put(name: &'static [u8], value: &'static [u8]) -> Effect {
         let change = Change::Put(Row::string(Bytes::from_static(value)));

@@ -45,10 +45,7 @@
 //! `haypile cluster import` is a client of both sides too. One thread for each source (`cluster_import/worker.rs`)
 //! receives its snapshot and its replication stream, turns them into commands on single keys (`source/redis/split.rs`),
 //! and sends these to the cluster in batches (`target/by_key.rs`).
-//!
-//! If the outcome of a command is unknown, or if it involves several keys, the worker fetches the key's full value from
-//! the source. It reads the offset of the stream in the same transaction (`source/redis/client.rs`). So it knows which
-//! commands of the stream the value already contains, and skips them.
+//! If the outcome of a command is unknown, or if it involves several keys, it fetches the key's full value instead.
 //!
 //! Before the clients switch (`cluster_import/cutover.rs`), all keys are compared (`compare.rs`), and those
 //! that only the cluster has are removed (`cluster_import/stale_keys.rs`).

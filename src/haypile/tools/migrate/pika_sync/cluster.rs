@@ -195,12 +195,10 @@ impl<'v> ClusterReceiver<'v> {
         let said = self.router.ask(0, &[b"HGET", UNTIL.as_bytes(), pika.as_bytes()])?.text();
         let mut words = said.split(' ').skip(1);
         let told = words.next().and_then(|told| told.parse::<u64>().ok()).unwrap_or(0);
-        match told + BUSY_MS > now_ms() && words.next() != Some(&me) {
-            true => Err(format!(
-                "another program imports {pika}, or did until just now: try again in ten seconds"
-            )),
-            false => Ok(()),
-        }
+        let is_free = told + BUSY_MS <= now_ms() || words.next() == Some(&me);
+        is_free.ok_or_else(|| {
+            format!("another program imports {pika}, or did until just now: try again in ten seconds")
+        })
     }
 
     fn write_progress(&mut self, note: &str) -> Result<(), String> {

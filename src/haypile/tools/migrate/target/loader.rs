@@ -47,10 +47,6 @@ struct Common {
 }
 
 impl Common {
-    fn fail(&self, why: String) {
-        locked(&self.failed).get_or_insert(why);
-    }
-
     fn check(&self) -> Result<(), String> {
         locked(&self.failed).clone().map_or(Ok(()), Err)
     }
@@ -185,7 +181,7 @@ fn serve(stream: &Stream, take: &Receiver<Batch>, common: &Common) {
         if common.check().is_ok()
             && let Err(why) = exchange(stream, &batch, &mut replies)
         {
-            common.fail(why);
+            locked(&common.failed).get_or_insert(why);
         }
         common.open.fetch_sub(1, Ordering::AcqRel);
     }
