@@ -127,6 +127,8 @@ pub const STARTING: &str = "this node is starting";
 pub const NOT_JOINED: &str = "it has not joined its cluster yet";
 pub const NO_QUORUM: &str = "the registry has no quorum";
 pub const OTHER_CLUSTER: &str = "it is in another cluster of this name";
+/// What `migration_error` says after the address of a busy target.
+pub const IS_MOVING: &str = " is moving other slots";
 
 impl Refusal {
     /// `reply` is the text of an error reply, with nothing in front of it.
@@ -165,6 +167,11 @@ impl Refusal {
     pub fn is_not_served(self) -> bool {
         matches!(self, Moved | NoSlot | AwaitsFence)
     }
+}
+
+/// The address of the target, if this `migration_error` says that it is busy.
+pub fn busy_target(error: &str) -> Option<&str> {
+    error.strip_suffix(IS_MOVING)
 }
 
 /// The address in a MOVED or ASK error.

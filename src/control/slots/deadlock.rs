@@ -1,15 +1,13 @@
 //! Finds moves of slots that wait for each other. A node takes over slots only when its own move has ended, so nodes
 //! that move slots in a cycle would wait for ever.
 
+use dial::refusal::busy_target;
 use haypile_base::config::Config;
 use haypile_base::limits;
 use haypile_base::slot::assignment::Peer;
 use haypile_io::peer::PeerNode;
 use std::collections::BTreeSet;
 use std::io;
-
-/// What `migration_error` says after the address of a busy target.
-pub const IS_BUSY: &str = " is moving other slots";
 
 /// Whether `target` waits for this node, directly or through others, and this node is the one to give up: that with the
 /// greatest id.
@@ -23,8 +21,7 @@ pub async fn must_give_up(config: &Config, own_id: &[u8], mut target: Peer) -> i
         }
         let info = there.ask_within(limits::SLOT_PEER_WAIT, &["PKCLUSTER", "INFO", "migration"]).await?;
         let info = info.map_err(io::Error::other)?;
-        let awaited =
-            info.lines().find_map(|line| line.strip_prefix("migration_error:")?.strip_suffix(IS_BUSY));
+        let awaited = info.lines().find_map(|line| busy_target(line.strip_prefix("migration_error:")?));
         match awaited.and_then(Peer::parse) {
             Some(next) => target = next,
             None => return Ok(false),

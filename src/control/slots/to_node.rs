@@ -4,7 +4,7 @@
 //! node no longer serves the slots, whatever happens, because the other node may have become their primary.
 
 use super::change::Change;
-use super::deadlock::{self, IS_BUSY};
+use super::deadlock;
 use super::digest::Digesting;
 use super::moves::Moves;
 use super::roles::Roles;
@@ -12,6 +12,7 @@ use super::settle::take_over;
 use super::steps::{self, Move, MoveFailure};
 use crate::primary::attached::AttachedReplica;
 use crate::primary::move_lag::MoveLag;
+use dial::refusal::IS_MOVING;
 use haypile_base::limits;
 use haypile_base::node_id::NodeId;
 use haypile_base::slot::assignment::{Assignment, Peer, Role};
@@ -275,7 +276,7 @@ impl<'m> ToNode<'m> {
         let is_busy =
             line.map_err(|error| format!("{}: {error}", self.peer))?.is_ok_and(|reply| reply == "0");
         if is_busy {
-            self.moves.progress.note_hindrance(Some(&format!("{}{IS_BUSY}", self.peer)));
+            self.moves.progress.note_hindrance(Some(&format!("{}{IS_MOVING}", self.peer)));
         }
         // A node of an earlier version does not know the command.
         Ok(!is_busy)
