@@ -21,9 +21,9 @@
 //! A command that reads or writes keys belongs in `haypile-commands`. For any other command:
 //!
 //! 1. Add a `FrontCommand` to `COMMANDS` in the file of its subject in `admin/`. LASTSAVE in `admin/server.rs`
-//!    is a small example. The `spec` gives the group, the name in lower case, the arity, the flags, the first
-//!    version, the complexity and a summary. COMMAND, the arity check and the ACL categories follow from it. A
-//!    new file also needs its `COMMANDS` listed in `all` in `admin/mod.rs`.
+//!    is a small example. `row` takes the group, the name in lower case, the arity, the flags and the handler,
+//!    and `docs` the first version, the complexity and a summary. COMMAND, the arity check and the ACL categories
+//!    follow from these. A new file also needs its `COMMANDS` listed in `all` in `admin/mod.rs`.
 //! 2. Write the handler. It gets a `Ctx`, with the session and this core's view of the node, and returns an
 //!    `Answer`. Usually that is a reply: `Ok(Reply::Ok.into())`. A handler must not block its core. Scripts may
 //!    call the command unless it has the flag `NOSCRIPT` or `WRITE`. Within MULTI it runs after the commands on
@@ -40,7 +40,7 @@
 //!    IN=tools ONLY=docs::`, which adds the command to `docs/commands.md`.
 //! 6. Test it at the end of its file. `Bench` in `testing.rs` runs a command without a server.
 //!
-//! A subcommand is a `spec` in its command's `subcommands`, and an entry at the same position of the file's
+//! A subcommand is a `spec` in the file's `SUBCOMMANDS`, and an entry at the same position of its
 //! `SUBS`. Its line in `admin/syntax.rs` is named `command|sub`, and in `names.txt` it stands in parentheses
 //! after its command.
 //!
