@@ -10,6 +10,7 @@ as for `haypile bench compare`.
 import argparse
 import contextlib
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -27,6 +28,8 @@ class Case:
     options: str = "--memory-budget 256MiB"
     # The servers start anew after the fills, so that the data is in files.
     restarts: bool = False
+    # Each server is a cluster of its own, and so checks the slot of every command.
+    in_cluster: bool = False
     # Another client's load, which runs all the while.
     beside: Load | None = None
 
@@ -41,18 +44,20 @@ def cases(scale: float) -> dict[str, Case]:
     def strings(of: Keys) -> Load:
         return of.fill("the fill", "SET", "VALUE", pipeline=4)
 
-    hot, members, cold, large = keys("s:", 1_000, 1, 20), keys("m:", 1_000_000, 1, 0), keys("s:", 400_000, 1, 500), keys("b:", 1_500, 1, 100_000)
-    queue, hashes, boards, timelines = keys("l:", 1, 1, 20), keys("h:", 1_000, 1_000, 20), keys("z:", 50, 2_000, 0), keys("z:", 20, 5_000, 0)
+    hot, counters, cold, large = keys("s:", 1_000, 1, 20), keys("c:", 1_000_000, 1, 0), keys("s:", 400_000, 1, 500), keys("b:", 1_500, 1, 100_000)
+    queue, hashes, boards, timelines = keys("l:", 1, 1, 20), keys("h:", 1_000, 1_000, 20), keys("z:", 150, 2_000, 0), keys("z:", 20, 5_000, 0)
     member, small = f"{SCORE} player:__element__", "--memory-budget 64MiB --direct-reads yes"
     fields = hashes.fill("the fill", "HSET", "field:__element__ VALUE")
     return {
-        "plain-commands": Case(load(hot, "GET of 1,000 keys, pipeline 64", "GET KEY", 2_000_000, 64), fills=[strings(hot)]),
+        "plain-commands": Case(
+            load(hot, "GET of 1,000 keys in a cluster of one node, pipeline 64", "GET KEY", 1_000_000, 64), fills=[strings(hot)], in_cluster=True
+        ),
         "write-batch": Case(load(queue, "LPUSH to one list, pipeline 16", "LPUSH KEY VALUE", 500_000, 16)),
         "list-ends": Case(load(queue, "LPUSH to one list, pipeline 64", "LPUSH KEY VALUE", 1_000_000, 64)),
         "name-tables": Case(
-            load(members, "SADD to a set of a million members, pipeline 16", "SADD set KEY", 400_000, 16),
-            fills=[members.load("the fill", "SADD set KEY", "--keys", "scattered", "-n", str(members.count), "-P", "64")],
-            options="--memory-budget 1GiB",
+            load(counters, "INCR of a million keys, with frequent flushes, pipeline 16", "INCR KEY", 1_000_000, 16),
+            fills=[counters.load("the fill", "INCR KEY", "--keys", "scattered", "-n", str(counters.count), "-P", "64")],
+            options="--memory-budget 2GiB --restart-seconds 1",
         ),
         "range-cache": Case(
             load(timelines, "ZREVRANGE of 10 in 5,000 members, pipeline 16", "ZREVRANGE KEY 0 9", 200_000, 16),
@@ -60,8 +65,9 @@ def cases(scale: float) -> dict[str, Case]:
             restarts=True,
         ),
         "sorted-set-cache": Case(
-            load(boards, "ZRANK in 50 sets of 2,000 members, pipeline 16", "ZRANK KEY player:__below_2000__", 100_000, 16),
+            load(boards, "ZRANK in 150 sets of 2,000 members, pipeline 16", "ZRANK KEY player:__below_2000__", 100_000, 16),
             fills=[boards.fill("the fill", "ZADD", member)],
+            options="--memory-budget 128MiB --direct-reads yes",
             restarts=True,
         ),
         "direct-reads": Case(load(cold, "GET from disk", "GET KEY", 30_000), "read_bytes", fills=[strings(cold)], options=small),
@@ -104,7 +110,14 @@ def measure(machine: Machine, name: str, case: Case, rounds: int) -> Row:
         other = case.beside
         return side.charged(lambda: load_beside(other)) if other else side.turn(case.load, *seed)
 
-    with machine.haypile(*case.options.split()) as usual, machine.haypile(*case.options.split(), without=name) as without:
+    def options(cluster: str) -> list[str]:
+        return [*case.options.split(), *(["--cluster", f"file://{registry}/{cluster}", "--cluster-copies", "1"] if case.in_cluster else [])]
+
+    with (
+        tempfile.TemporaryDirectory() as registry,
+        machine.haypile(*options("usual")) as usual,
+        machine.haypile(*options("without"), without=name) as without,
+    ):
         sides = (usual, without)
         for at, side in enumerate(sides):
             for fill in case.fills:
