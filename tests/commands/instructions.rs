@@ -4,7 +4,7 @@
 //! Counted is what the core's thread does between receiving a pipeline and having its replies; the kernel, the log's
 //! writes and the threads behind are not.
 //!
-//! Each build is compared with its own kind, because branch counts (`.ci/rustc`) save a fifth. The costs with them
+//! Each build is compared with its own kind, because the PGO profile (`.ci/rustc`) saves a fifth. The costs with it
 //! are next to the counts in `tuning/branches`, and those without are in instructions.txt. `UPDATE_EXPECT=1` rewrites
 //! the file that applies; for the second, move the counts away and rebuild first.
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 const HANDLES_INPUT: &str = "*core::Core*::received*";
 const PIPELINES: u32 = 100;
 const PIPELINE: u32 = 16;
-/// Compilers differ by some per cent. Branch counts belong to one compiler.
+/// Compilers differ by some per cent. A PGO profile belongs to one compiler.
 const MOST: f64 = 1.08;
 const MOST_WITH_COUNTS: f64 = 1.05;
 
