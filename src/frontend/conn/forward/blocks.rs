@@ -62,47 +62,29 @@ impl Encoder {
     }
 }
 
-impl Forwarder<'_> {
-    /// Forwards a block whose reply has been reserved. The user's rights to its commands have been checked.
-    pub fn forward_block(
-        &mut self,
-        index: ConnIndex,
-        ticket: ReplyTicket,
-        call: &Call<'_>,
-        (peer, takes): (&Arc<Peer>, Takes),
-    ) {
-        let (main, slot) = slot_of_block(self.context, call);
-        let (mut encoder, mut writes) = (Encoder::new(main), false);
-        for (command, table, args) in block::commands(&call.args) {
-            let is_script = command.spec.group == Group::Scripting;
-            match is_script {
-                true => self.pass_script_on(index, &as_sent(&args).args(), encoder.next_in(table)),
-                false => encode::command(args.iter(0), encoder.next_in(table)),
-            }
-            // A transaction that publishes must not be sent twice, either.
-            writes |= is_script || command.spec.writes(&args) || command.spec.has(flag::PUBSUB);
-            if table != main && command.spec.writes(&args) && self.node.map.own().is_some() {
-                self.connections[index].session.written.forwarded.at(peer, table).note_any();
-            }
+/// Forwards a block whose reply has been reserved. The user's rights to its commands have been checked.
+pub(crate) fn forward_block(
+    forwarder: &mut Forwarder<'_>,
+    index: ConnIndex,
+    ticket: ReplyTicket,
+    call: &Call<'_>,
+    (peer, takes): (&Arc<Peer>, Takes),
+) {
+    let (main, slot) = slot_of_block(forwarder.context, call);
+    let (mut encoder, mut writes) = (Encoder::new(main), false);
+    for (command, table, args) in block::commands(&call.args) {
+        let is_script = command.spec.group == Group::Scripting;
+        match is_script {
+            true => forwarder.pass_script_on(index, &as_sent(&args).args(), encoder.next_in(table)),
+            false => encode::command(args.iter(0), encoder.next_in(table)),
         }
-        self.forward_for_ticket(ticket, encoder.finish(slot, writes, peer), peer, takes);
+        // A transaction that publishes must not be sent twice, either.
+        writes |= is_script || command.spec.writes(&args) || command.spec.has(flag::PUBSUB);
+        if table != main && command.spec.writes(&args) && forwarder.node.map.own().is_some() {
+            forwarder.connections[index].session.written.forwarded.at(peer, table).note_any();
+        }
     }
-
-    /// Forwards a command about a whole table that runs after a block, as a transaction of its own. That way
-    /// the other node refuses it unless it has all slots.
-    pub fn forward_after_block(
-        &mut self,
-        index: ConnIndex,
-        ticket: ReplyTicket,
-        (spec, args): (&Spec, &Args<'_>),
-        peer: &Arc<Peer>,
-    ) {
-        let table = self.connections[index].session.table;
-        let mut encoder = Encoder::new(table);
-        encode::command(args.iter(0), encoder.next_in(table));
-        let work = encoder.finish(Slot(0), spec.has(flag::WRITE), peer);
-        self.forward_for_ticket(ticket, work, peer, Takes::Long);
-    }
+    forwarder.forward_for_ticket(ticket, encoder.finish(slot, writes, peer), peer, takes);
 }
 
 /// A slot whose primary runs the block. Without keys it is about a whole table, which has one primary.
@@ -114,4 +96,20 @@ fn slot_of_block(context: &Context, call: &Call<'_>) -> (TableId, Slot) {
     let whole = block::commands(&call.args).find(|(command, _, args)| command.spec.keys.go_beyond(args));
     let table = whole.map(|(_, table, _)| table).or_else(|| block::table_of_script(&call.args));
     (table.unwrap_or(call.table), Slot(0))
+}
+
+/// Forwards a command about a whole table that runs after a block, as a transaction of its own. That way
+/// the other node refuses it unless it has all slots.
+pub(crate) fn forward_after_block(
+    forwarder: &mut Forwarder<'_>,
+    index: ConnIndex,
+    ticket: ReplyTicket,
+    (spec, args): (&Spec, &Args<'_>),
+    peer: &Arc<Peer>,
+) {
+    let table = forwarder.connections[index].session.table;
+    let mut encoder = Encoder::new(table);
+    encode::command(args.iter(0), encoder.next_in(table));
+    let work = encoder.finish(Slot(0), spec.has(flag::WRITE), peer);
+    forwarder.forward_for_ticket(ticket, work, peer, Takes::Long);
 }

@@ -9,7 +9,7 @@
 //! or the server that a primary has to run: among them WATCH (`watching`) and WAIT (`waiting`).
 
 pub(crate) mod batch;
-mod blocks;
+pub(crate) mod blocks;
 pub(crate) mod cluster;
 pub(crate) mod forwarder;
 pub(crate) mod judge;
@@ -20,7 +20,7 @@ pub(crate) mod replies;
 pub(crate) mod retries;
 pub(crate) mod routing;
 mod scans;
-mod server;
+pub(crate) mod server;
 pub(crate) mod spread;
 pub(crate) mod tracking;
 pub(crate) mod waiting;

@@ -6,6 +6,7 @@ use super::multi_node::{NO_CLIENT, has_slots};
 use super::routing::first_slot;
 use super::spread::{self, Share};
 use super::work::{Forwarded, ForwardedWork, Takes, UNREACHABLE};
+use super::{waiting, watching};
 use crate::conn::client::connection::{ConnIndex, Connections};
 use crate::conn::client::pending::ReplyTicket;
 use bytes::Bytes;
@@ -93,7 +94,7 @@ impl Forwarder<'_> {
             return self.wait_from(forwarded, call);
         }
         if forwarded.takes == Takes::Watched && is_not_served(&reply) {
-            let reply = self.watches_are_gone(&forwarded, false);
+            let reply = watching::watches_are_gone(&mut self.cluster.watches, &forwarded, false);
             return self.answer_forwarded(&forwarded, reply);
         }
         match moved_to(&reply) {
@@ -139,7 +140,7 @@ impl Forwarder<'_> {
                 format!("ERR {peer} has this slot, and was lost: the command may have run there or not");
             self.answer_forwarded(&forwarded, Reply::Error(ClientError::new(error)))
         } else if forwarded.takes == Takes::Watched {
-            let reply = self.watches_are_gone(&forwarded, true);
+            let reply = watching::watches_are_gone(&mut self.cluster.watches, &forwarded, true);
             self.answer_forwarded(&forwarded, reply)
         } else {
             self.forward_later(forwarded)
@@ -199,8 +200,8 @@ impl Forwarder<'_> {
         let Some(reply) = self.continue_scan(forwarded, reply) else { return Outcome::UnderWay };
         let reply = match (&forwarded.work, forwarded.takes) {
             (ForwardedWork::Block(_, skipped), _) => reply_of_block(reply, skipped),
-            (_, Takes::Watch | Takes::Watched) => self.watch_answered(forwarded, reply),
-            _ => return self.primary_answered(forwarded.ticket, reply),
+            (_, Takes::Watch | Takes::Watched) => watching::watch_answered(self, forwarded, reply),
+            _ => return waiting::primary_answered(self, forwarded.ticket, reply),
         };
         Outcome::reply(forwarded.ticket, reply)
     }

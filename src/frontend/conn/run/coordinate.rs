@@ -11,7 +11,7 @@ use crate::conn::client::pending::{ReplyOptions, ReplyTicket};
 use crate::conn::client::timer::CommandTimer;
 use crate::conn::core::Core;
 use crate::conn::forward::judge::Judge;
-use crate::conn::forward::spread;
+use crate::conn::forward::{spread, tracking};
 use crate::conn::pubsub::messages::{Published, ReplyTarget};
 use crate::conn::scope::{self, after, sleep, sleep_unless_stopping};
 use crate::conn::state::coordination::{Planning, RunningMultiShard};
@@ -392,7 +392,7 @@ impl Core {
         if self.connections[index].session.tracking.is_none() {
             self.stop_tracking_at_nodes(ticket.conn());
         }
-        self.forward_with(|forwarder| forwarder.track_at_nodes(index, ticket));
+        self.forward_with(|forwarder| tracking::track_at_nodes(forwarder, index, ticket));
     }
 
     /// Tells every core of a client's tracking settings, and then gives the client this reply.

@@ -10,7 +10,8 @@ use crate::conn::distributed::watching::watch;
 use crate::conn::forward::batch::{EncodedReplies, ForwardBatch};
 use crate::conn::forward::forwarder::{Forwarder, Outcome};
 use crate::conn::forward::links::{Passed, Received};
-use crate::conn::forward::{replies, tracking, waiting, watching};
+use crate::conn::forward::replies;
+use crate::conn::forward::{tracking, waiting, watching};
 use crate::conn::pubsub::tracking::Invalidations;
 use crate::conn::scope::after;
 use crate::conn::state::assigning::{end_unconfirmed, has_lost_slots, has_new_slots};
@@ -408,17 +409,18 @@ impl Core {
             return;
         }
         let primaries = tracking::other_primaries(&self.node.map);
-        for conn in self.forwarder().deaf_clients(&primaries) {
+        for conn in tracking::deaf_clients(&self.forwarding, &self.cluster.tracking, &self.node, &primaries) {
             self.invalidate_all_of(conn);
         }
         for conn in self.cluster.tracking.broadcasts.iter().copied().collect::<Vec<_>>() {
-            self.forward_with(|forwarder| forwarder.finish_tracking_start(conn));
-            self.forwarder().track_at_primaries(conn, &primaries);
+            self.forward_with(|forwarder| tracking::finish_start(forwarder, conn));
+            tracking::track_at_primaries(&mut self.forwarder(), conn, &primaries);
         }
     }
 
     pub(crate) fn stop_tracking_at_nodes(&mut self, conn: u64) {
-        if let Some(ticket) = self.forwarder().stop_tracking_at_nodes(conn) {
+        if let Some(ticket) = tracking::stop_tracking_at_nodes(&mut self.forwarding, &mut self.cluster, conn)
+        {
             // The client is gone, but its EXEC still has to run to its end.
             self.answer_ticket(ticket, Reply::Silent);
         }

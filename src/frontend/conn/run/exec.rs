@@ -12,7 +12,7 @@ use crate::conn::client::pending::{LogWait, ReplyTicket};
 use crate::conn::core::Core;
 use crate::conn::forward::watches::Abort;
 use crate::conn::forward::work::Takes;
-use crate::conn::forward::{spread, waiting};
+use crate::conn::forward::{blocks, spread, waiting};
 use crate::conn::state::execs::{AwaitedStep, Exec, TrailingCommand};
 use crate::conn::state::rights;
 use crate::request::large_command::is_large_command;
@@ -377,7 +377,7 @@ impl Core {
             Place::Here => self.run_for_ticket(ticket, call),
             Place::Distributed => distribute::start(self, ticket, call),
             Place::There(peer, takes) => {
-                self.forwarder().forward_block(index, ticket, &call.call(), (&peer, takes))
+                blocks::forward_block(&mut self.forwarder(), index, ticket, &call.call(), (&peer, takes))
             }
         }
         Ok(Flow::Next)
@@ -454,7 +454,7 @@ impl Core {
     fn forward_step(&mut self, index: ConnIndex, ticket: ReplyTicket, step: &TrailingCommand) -> bool {
         let (spec, args) = (&step.command.spec, step.args.args());
         if let Some(wanted) = waiting::wait_for_others(&self.routing(index), spec, &args) {
-            self.forward_with(|forwarder| forwarder.ask_primaries(index, ticket, wanted.at_once()));
+            self.forward_with(|forwarder| waiting::ask_primaries(forwarder, index, ticket, wanted.at_once()));
             return true;
         }
         if !matches!(spec.name, "scanx" | "pkscanrange" | "pkrscanrange" | "pkpatternmatchdel") {
@@ -466,7 +466,7 @@ impl Core {
             return false;
         };
         self.execs.of(ticket.conn()).expect("it is under way").awaited = AwaitedStep::Forwarded(step.at);
-        self.forwarder().forward_after_block(index, ticket, (spec, &args), &peer);
+        blocks::forward_after_block(&mut self.forwarder(), index, ticket, (spec, &args), &peer);
         true
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn received(core: &mut Core, link: u64, bytes: &[u8]) {
                 }
             }
             if core.cluster.tracking.starting.contains_key(&conn) {
-                core.forward_with(|forwarder| forwarder.finish_tracking_start(conn));
+                core.forward_with(|forwarder| tracking::finish_start(forwarder, conn));
             } else if has_gap {
                 core.invalidate_all_of(conn);
             }

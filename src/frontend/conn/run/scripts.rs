@@ -11,8 +11,8 @@ use crate::conn::client::pending::ReplyTicket;
 use crate::conn::core::Core;
 use crate::conn::forward::judge::may_distribute;
 use crate::conn::forward::routing::{first_slot, note_refused};
-use crate::conn::forward::waiting;
 use crate::conn::forward::work::{EncodedCommands, ForwardedWork, Takes};
+use crate::conn::forward::{blocks, waiting};
 use crate::conn::scope::{after, sleep};
 use crate::request::large_command::is_large_command;
 use crate::request::multi_shard::{MultiShardTransaction, may_latch};
@@ -178,7 +178,9 @@ impl Core {
         };
         self.scripts.querying.insert((ticket.conn(), ticket.seq()), (call, query.clone()));
         if let Some(wanted) = waiting::wait_for_others(&self.routing(index), &command.spec, &args) {
-            return self.forward_with(|forwarder| forwarder.ask_primaries(index, ticket, wanted.at_once()));
+            return self.forward_with(|forwarder| {
+                waiting::ask_primaries(forwarder, index, ticket, wanted.at_once())
+            });
         }
         let answer = self.run_queued(index, command, &args);
         self.continue_command(ticket, answer);
@@ -341,7 +343,10 @@ impl Core {
                 _ if block::has_watched_keys(&call.call().args) => {
                     self.answer_ticket(ticket, ClientError::MOVING.into());
                 }
-                _ => self.forwarder().forward_block(index, ticket, &call.call(), (&peer, Takes::Long)),
+                _ => {
+                    let to = (&peer, Takes::Long);
+                    blocks::forward_block(&mut self.forwarder(), index, ticket, &call.call(), to);
+                }
             },
             _ if is_paused || self.owner.context.clock.monotonic_ms() < until_ms => {
                 after(&mut self.tasks, sleep(1), move |core, ()| {

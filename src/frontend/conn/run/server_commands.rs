@@ -6,6 +6,7 @@ use crate::conn::client::connection::{ConnIndex, Flow};
 use crate::conn::client::counts;
 use crate::conn::client::pending::ReplyOptions;
 use crate::conn::core::Core;
+use crate::conn::forward::server;
 use crate::conn::stats::command_log::may_be_large;
 use crate::request::session::ReplyMode;
 use crate::request::{Answer, Ctx, FrontCommand, Run, redact};
@@ -32,7 +33,7 @@ pub(crate) fn start(
         return Flow::Blocked;
     }
     if core.node.map.own().is_some()
-        && let Some(outcome) = core.forwarder().start_server_command(index, &command.spec, args)
+        && let Some(outcome) = server::start(&mut core.forwarder(), index, &command.spec, args)
     {
         return core.take_outcome(outcome);
     }
