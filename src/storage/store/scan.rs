@@ -380,6 +380,15 @@ impl<'d> View<'d> {
         self.generations_except(|_| false)
     }
 
+    /// Internal: like `generations`, without the known ones.
+    #[doc(hidden)]
+    pub fn generations_except(
+        &self,
+        is_known: impl Fn(Generation) -> bool,
+    ) -> Result<Vec<Generation>, StoreError> {
+        generations::unknown(self, is_known)
+    }
+
     /// The key of the first element from `from` up to `to`, exclusive.
     pub(super) fn first_element(
         &self,
