@@ -289,8 +289,15 @@ impl Serving {
                 }
             }
             RingEvent::Closed { socket, error } => match self.core.connections.by_socket(socket) {
-                Some(index) if error.is_none() => self.half_closed(index),
-                Some(index) => self.broken(index)?,
+                Some(index) if error.is_none() => {
+                    let Core { connections, spreads, owner, .. } = &mut self.core;
+                    departure::half_closed(connections, index, spreads, owner.context.clock.monotonic_ms());
+                }
+                Some(index) => {
+                    if departure::broken(&mut self.core, &mut self.ring, index)? {
+                        self.close(index)?;
+                    }
+                }
                 None => self.ring.close(socket)?,
             },
             RingEvent::AcceptFailed { error, .. } => {

@@ -32,13 +32,13 @@ impl Serving {
 
     /// Sends the replies of one connection that may leave. Returns whether the connection is to be closed.
     fn send_to(&mut self, index: ConnIndex) -> std::io::Result<bool> {
-        let Some(connection) = self.core.connections.begin_output(index) else { return Ok(false) };
+        let Serving { ring, core, .. } = self;
+        let Some(connection) = core.connections.begin_output(index) else { return Ok(false) };
         if connection.closing_now {
             return Ok(true);
         }
         let conn = connection.id;
-        self.close_if_over(index);
-        let Serving { ring, core, .. } = self;
+        departure::close_if_over(core, ring, index);
         backpressure::steer(&mut core.connections, ring, index, core.node.config.client_query_buffer_limit)?;
         let connection = &mut core.connections[index];
         let owner = &core.owner;
