@@ -73,7 +73,7 @@ fn write_mixed(primary: &Server) {
 
 #[test]
 fn runs_arrive_in_order_whether_or_not_the_shards_match() {
-    let under = || vec!["HAYPILE_KNOBS=replica-short-job-bytes=4096".into()];
+    let under = || vec!["env".into(), "HAYPILE_KNOBS=replica-short-job-bytes=4096".into()];
     let with_cores = |cores| Server::start(Options { cores, under: under(), ..Options::shards(cores) });
     let (primary, replicas) = (with_cores(4), [4, 3, 1].map(with_cores));
     for replica in &replicas {
