@@ -189,6 +189,10 @@ fn named(pairs: &Value, name: &str) -> Value {
 fn describe_stream(client: &mut Client, key: &[u8], detail: Detail) -> Vec<String> {
     let (entries, info) =
         (client.must(&args!["XRANGE", key, "-", "+"]), client.must(&args!["XINFO", "STREAM", key]));
+    // A caller that waits for a target to catch up looks again.
+    if info.error_text() == "ERR no such key" {
+        return vec!["deleted while it was read".into()];
+    }
     let mut parts: Vec<String> = entries.items().iter().map(text).collect();
     let mut add = |pairs: &Value, travelling: &[&str], others: &[&str]| {
         let names = travelling.iter().chain(if detail == Detail::All { others } else { &[] });
