@@ -192,8 +192,10 @@ fn compare(page: &str, should: &str) {
     let (before, rest) = document.split_once(BEGIN).expect("the page says where it begins");
     let (is, after) = rest.split_once(END).expect("the page says where it ends");
     if std::env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(&path, format!("{before}{BEGIN}{should}{END}{after}")).expect("a page can be written");
-        return;
+        // Other tests read the page meanwhile.
+        let new = path.with_extension("new");
+        fs::write(&new, format!("{before}{BEGIN}{should}{END}{after}")).expect("a page can be written");
+        return fs::rename(new, path).expect("a page can be replaced");
     }
     let line = should.lines().zip(is.lines().chain(std::iter::repeat(""))).find(|(should, is)| should != is);
     assert!(
