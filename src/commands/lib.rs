@@ -34,7 +34,9 @@
 //!    the ACL category, so a file defines its own: `const ONE_KEY: Spec = Spec { group: Group::String,
 //!    ..super::ONE_KEY };`. The flags are explained in `command::flag`. A command that reads several keys needs
 //!    `WHOLE_VALUES` (for strings) or `ANY_VALUES` (for collections), unless their rows are enough. If you
-//!    start a new file, declare it in `command/mod.rs` and add its `COMMANDS` to `ALL` there.
+//!    start a new file, declare it in `command/mod.rs` and add its `COMMANDS` to `ALL` there. `since` is the
+//!    first version that has the command: that of Redis, or of haypile for a command of its own. `complexity`
+//!    replaces the text that COMMAND DOCS takes from `ONE_KEY`.
 //!
 //!    ```text
 //!    Spec::of(ONE_KEY, "getdel", 2, flag::WRITE | flag::FAST | flag::ANSWERS_TOO)
@@ -51,10 +53,11 @@
 //!    ONLY=docs::`, which rewrites the table in `docs/commands.md`.
 //! 6. **Test it.** If Redis has the command, add a case to a file in `tests/transcripts/` (its `README.md` has
 //!    the format), which runs against both haypile and Redis. Also add the command to its type's file in
-//!    `tests/commands/generator/`, so that the replies to random commands are compared with those of Redis. If
-//!    Redis lacks it, write a test in `tests/commands/` instead. Unit tests can run it on data in memory with
-//!    `command::tests::Server`. Add a line to `tests/library/complexity.txt`, which checks how its work grows.
-//!    `CONTRIBUTING.md` shows how to run one test.
+//!    `tests/support/generator/`, so that the replies to random commands are compared with those of Redis. If
+//!    Redis lacks it, write a test in `tests/commands/` instead. `claim.rs` there is a short example, and
+//!    `tests/support/harness/client.rs` has the client. Unit tests can run it on data in memory with
+//!    `command::tests::Server`. Add a line to `tests/library/complexity.txt`: `make test IN=library
+//!    ONLY=complexity` checks how its work grows.
 //!
 //! Nothing else is needed. Logging, replication, MULTI, scripts, reads from disk and keys on several shards
 //! all work from the specification and from the changes that the handler makes to its `Tx`.
