@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How long a pause lasts, and how often it is renewed. So writes resume by themselves if this program dies.
-const PAUSE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(45);
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// The pause after the end, so that nothing is written to the sources while clients switch.
 const LAST_PAUSE: Duration = Duration::from_secs(3600);
@@ -15,6 +15,8 @@ const UNPAUSE_WAIT: Duration = Duration::from_secs(5);
 /// How long clients wait for the target to catch up, and for a comparison of some keys.
 pub const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
 pub const LAST_COMPARISON: Duration = Duration::from_secs(3);
+// The mirror waits for both without renewing the pause.
+const _: () = assert!(CATCH_UP_WAIT.as_secs() + LAST_COMPARISON.as_secs() < PAUSE.as_secs());
 
 /// A client of a server whose writes are followed.
 pub trait Source {
