@@ -364,6 +364,10 @@ impl Cluster {
         self.member.borrow().heartbeats(boot_ms()).map(|said| said.from.clone()).collect()
     }
 
+    fn hears(&self, id: &str) -> bool {
+        self.member.borrow().heartbeats(boot_ms()).any(|said| said.from == id)
+    }
+
     fn heartbeat(&self) -> Heartbeat {
         let (member, stored, now_ms) = (self.member.borrow(), self.stored.borrow(), boot_ms());
         let groups = stored.groups().map(|(group, _)| group);

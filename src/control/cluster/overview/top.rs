@@ -47,7 +47,7 @@ async fn of_node(cluster: &Cluster, id: &str, duration_ms: u64) -> Result<Rankin
     if id == cluster.id {
         return own(&cluster.cores, duration_ms).await;
     }
-    if !cluster.heard().contains(id) {
+    if !cluster.hears(id) {
         return Err("it is silent".into());
     }
     let ask = async {

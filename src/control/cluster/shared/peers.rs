@@ -31,7 +31,7 @@ struct Other {
 
 impl Other {
     fn is_heard(&self) -> bool {
-        self.cluster.heard().contains(&self.id)
+        self.cluster.hears(&self.id)
     }
 
     fn may_be_running(&self) -> bool {
