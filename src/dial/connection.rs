@@ -126,8 +126,8 @@ impl Connection {
         self.ask(db, words)?.into_result().map_err(|why| self.failed(Failure::Refused(why)))
     }
 
-    /// Like `run`, for a command that changes nothing: if the server has closed the connection, it is sent again on a new
-    /// one.
+    /// Like `run`, for a command that changes nothing: if the connection is lost or times out, the command is sent once
+    /// more on a new one.
     pub fn read(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Failed> {
         let losses = self.losses;
         self.run(0, words)

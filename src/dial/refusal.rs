@@ -1,4 +1,4 @@
-//! Tells the kinds of error replies apart. No other code decides by their wording.
+//! Tells the kinds of error replies apart. Other code looks at most at their codes, such as BUSY.
 //!
 //! A reply has only a text, so `TEXTS` has those of Redis and of all releases of haypile. Servers must keep them.
 
