@@ -6,6 +6,10 @@ use crate::machines::{MACHINES, Machines};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+/// `docs/cluster.md` lets a command wait five seconds for a primary, and ten more for a connection whose packets are lost.
+/// The simulated kernel looks for such connections only once a second.
+const PATIENCE: Duration = Duration::from_secs(5 + 10 + 1);
+
 /// What has happened since all nodes were last well, and had synced everything.
 pub struct Troubles {
     pub began: Instant,
@@ -99,7 +103,7 @@ impl Troubles {
             loses_unless,
             tears: case.has("--cluster-layout=single") && (!is_majority || self.nodes.len() > 1),
             is_split,
-            patience: has_bound.then_some(Duration::from_secs(15)),
+            patience: has_bound.then_some(PATIENCE),
             spans_nodes: case.has("transactions"),
         }
     }
