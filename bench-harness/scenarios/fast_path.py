@@ -32,6 +32,8 @@ class Case:
     in_cluster: bool = False
     # Another client's load, which runs all the while.
     beside: Load | None = None
+    # So many times as many rounds, where a short load and a small gain would vanish in the machine's noise.
+    repeats: int = 1
 
 
 def cases(scale: float) -> dict[str, Case]:
@@ -50,7 +52,10 @@ def cases(scale: float) -> dict[str, Case]:
     fields = hashes.fill("the fill", "HSET", "field:__element__ VALUE")
     return {
         "plain-commands": Case(
-            load(hot, "GET of 1,000 keys in a cluster of one node, pipeline 64", "GET KEY", 1_000_000, 64), fills=[strings(hot)], in_cluster=True
+            load(hot, "GET of 1,000 keys in a cluster of one node, pipeline 64", "GET KEY", 1_000_000, 64),
+            fills=[strings(hot)],
+            in_cluster=True,
+            repeats=5,
         ),
         "write-batch": Case(load(queue, "LPUSH to one list, pipeline 16", "LPUSH KEY VALUE", 500_000, 16)),
         "list-ends": Case(load(queue, "LPUSH to one list, pipeline 64", "LPUSH KEY VALUE", 1_000_000, 64)),
@@ -65,7 +70,7 @@ def cases(scale: float) -> dict[str, Case]:
             restarts=True,
         ),
         "sorted-set-cache": Case(
-            load(boards, "ZRANK in 150 sets of 2,000 members, pipeline 16", "ZRANK KEY player:__below_2000__", 100_000, 16),
+            load(boards, "ZSCORE in 150 sets of 2,000 members, pipeline 16", "ZSCORE KEY player:__below_2000__", 100_000, 16),
             fills=[boards.fill("the fill", "ZADD", member)],
             options="--memory-budget 128MiB --direct-reads yes",
             restarts=True,
@@ -127,7 +132,7 @@ def measure(machine: Machine, name: str, case: Case, rounds: int) -> Row:
                 side.start()
             # This warms the caches, and lets the flushes create their column families.
             turn(at, new_seed())
-        return alternating(name, case.load.title, rounds, turn)
+        return alternating(name, case.load.title, rounds * case.repeats, turn)
 
 
 def main() -> None:
