@@ -1,4 +1,4 @@
-"""Measures every figure of docs/benchmarks.md and the README, in about 45 minutes on two CPUs.
+"""Measures every figure of docs/benchmarks.md and the README, in about 50 minutes on two CPUs.
 
     bench-harness/run.py report --haypile PATH --kvrocks PATH [--redis PATH] [--json FILE] [--write] [PART ...]
 

@@ -10,7 +10,7 @@ UNITS = {"cpu_us": "µs", "written_bytes": "bytes", "p50_ms": "ms", "p99_ms": "m
 
 # The chart's measures, in pixels.
 WIDTH, AXIS_LEFT, AXIS_WIDTH, LINE = 760, 240, 440, 22
-INK, GRID, AHEAD, BEHIND = "#1f2328", "#d8dee4", "#6ea8fe", "#f0a35e"
+INK, GRID, AHEAD, BEHIND, UNCLEAR = "#1f2328", "#d8dee4", "#6ea8fe", "#f0a35e", "#c4c9cf"
 # The axis is logarithmic, and ends at this power of two at the latest.
 POWER_MAX = 7
 
@@ -26,6 +26,10 @@ class Line:
 
     def loses(self) -> bool:
         return round(self.ratio(), 2) > 1
+
+    def colour(self) -> str:
+        low, high = self.row.range(self.figure)
+        return AHEAD if high < 1 else BEHIND if low > 1 else UNCLEAR
 
     def cells(self) -> list[str]:
         ours, theirs = (f"{number(value)} {UNITS[self.figure]}" for value in self.row.both(self.figure))
@@ -63,6 +67,7 @@ def section(setup: dict[str, str], budget_mib: float, tables: dict[str, list[Row
     )
     reading = (
         "A ratio below 1 is in haypile's favour, and **haypile loses where the ratio is bold**. "
+        "A range that includes 1 shows no clear difference. "
         "Where a group shows only some of its loads, the last line is the worst of the others."
     )
     figures = table(["For one operation", "haypile", "Other server", "Ratio (range of the rounds)", "Operations a second, haypile / other"], rows)
@@ -89,7 +94,7 @@ def chart(setup: dict[str, str], tables: dict[str, list[Row]]) -> str:
 
     title = "What haypile needs for one operation, relative to the other server"
     parts = [text(16, 28, title, 'font-size="16" font-weight="bold"')]
-    parts.append(text(16, 48, f"Left of 1, haypile needs less. The thin lines span {setup['Rounds']} rounds."))
+    parts.append(text(16, 48, f"Left of 1, haypile needs less. The thin lines span {setup['Rounds']} rounds. A bar is grey if the rounds disagree."))
     parts += [text(x(2**at), 76, f"1/{2**-at}" if at < 0 else str(2**at), 'text-anchor="middle"') for at in powers]
     top = 76
     for heading, lines in shown.items():
@@ -100,7 +105,7 @@ def chart(setup: dict[str, str], tables: dict[str, list[Row]]) -> str:
             (left, right), (low, high) = sorted([x(1), x(line.ratio())]), map(x, line.row.range(line.figure))
             parts += [
                 text(AXIS_LEFT - 12, top + 15, line.title, 'text-anchor="end"'),
-                f'<rect x="{left:.1f}" y="{top + 4}" width="{right - left:.1f}" height="14" fill="{BEHIND if line.loses() else AHEAD}"/>',
+                f'<rect x="{left:.1f}" y="{top + 4}" width="{right - left:.1f}" height="14" fill="{line.colour()}"/>',
                 f'<path d="M{low:.1f} {top + 7}v8m0 -4H{high:.1f}m0 -4v8" fill="none" stroke="{INK}"/>',
                 text(WIDTH - 16, top + 15, f"{line.ratio():.2f}", 'text-anchor="end"'),
             ]

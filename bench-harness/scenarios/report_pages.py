@@ -8,7 +8,7 @@ from pathlib import Path
 import fast_path
 import report_headline
 import report_redis
-from rows import FIGURES, USUAL, Row, head, spread, table
+from rows import FIGURES, USUAL, Row, head, number, spread, table
 from servers import ROOT
 
 PAGE, README, CHART = ROOT / "docs" / "benchmarks.md", ROOT / "README.md", ROOT / "docs" / "speed.svg"
@@ -58,8 +58,8 @@ def comparison(rows: list[Row], sides: str, figures: tuple[str, ...]) -> str:
 def gains(rows: list[Row]) -> str:
     cases = fast_path.cases(1)
     figures = [cases[row.name].figure for row in rows]
-    cells = ([f"`{row.name}`", row.title, FIGURES[of][0], row.pair(of), row.ratio_and_range(of)] for row, of in zip(rows, figures, strict=True))
-    return table(["Fast path", "Load", "Figure", "With / without", "Ratio"], cells)
+    cells = ([f"`{row.name}`", row.title, str(len(row.ours)), FIGURES[of][0], row.pair(of), row.ratio_and_range(of)] for row, of in zip(rows, figures, strict=True))
+    return table(["Fast path", "Load", "Rounds", "Figure", "With / without", "Ratio"], cells)
 
 
 def blocks(report: Report) -> dict[str, str]:
@@ -72,6 +72,10 @@ def blocks(report: Report) -> dict[str, str]:
         files = " and ".join(f"{turns[-1]['files_mib']:,.0f}" for turns in (last.ours, last.theirs))
         memory = " and ".join(f"{mib:,.0f}" for mib in last.both("resident_mib"))
         found["writes"] += f"\n\nThe resident memory of haypile and Kvrocks peaked at {memory} MiB. Their data files ended at {files} MiB."
+    if "latency" in tables:
+        steady = tables["latency"][-1]
+        ours, theirs = (" / ".join(number(turn["p99_ms"]) for turn in turns) for turns in (steady.ours, steady.theirs))
+        found["latency"] += f"\n\nAt the fixed rate, the p99 of each round was {ours} ms for haypile, and {theirs} ms for Kvrocks."
     if "restart" in tables:
         seconds = spread([turn["seconds"] for turn in tables["restart"][0].ours], 1)
         found["restart"] = f"After `kill -9` at the end of a burst of pipelined SETs, this node answers again in {seconds} seconds."
