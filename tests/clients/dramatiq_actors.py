@@ -18,7 +18,8 @@ SERVER = os.environ["SERVER"]
 WAIT = {"block": True, "timeout": 60_000}
 
 broker = RedisBroker(url=SERVER)
-broker.add_middleware(Results(backend=RedisBackend(url=SERVER)))
+# Otherwise redis-py ends each wait for a result after five seconds, which a worker may need to start.
+broker.add_middleware(Results(backend=RedisBackend(url=f"{SERVER}?socket_timeout=120")))
 dramatiq.set_broker(broker)
 
 
